@@ -10,13 +10,14 @@ type LocalLog struct {
 	Broker Chain // the broker's own leader epoch history; only the part that clients wrote since the last failover matters
 	VStart int64 // the log start offset that clients see
 	VEnd   int64 // the end of the last visible batch
-	// LSO is the last stable offset, or VEnd if no transaction is open. The last stable offset may lie before the records that clients have
-	// written since the failover. In that case, LSO is the offset of the next visible batch.
+	// LSO is the broker's last stable offset, translated to the offset that clients see. If the broker's offset lies before the records
+	// that clients have written since the failover, LSO is the start of the first visible batch after that offset. If no transaction is
+	// open, LSO equals VEnd.
 	LSO        int64
 	LSOBehind  bool // a transaction is open anywhere in the log
 	LiveNative bool // the log has visible records that clients wrote directly, not the mirror
-	// EpochEnd is the leader's response to OffsetForLeaderEpoch, from the step AlignAskEpoch. It is needed if the broker's leader epoch
-	// history is unknown, because no API lists that history (M25).
+	// EpochEnd is the local leader's response to OffsetForLeaderEpoch for the last epoch that was mirrored before the failover. It is
+	// needed only if the broker's leader epoch history is unknown, because no API lists that history (M25).
 	EpochEnd *Entry
 	NoChain  bool // the broker's leader epoch history (the field Broker) is unknown
 }
@@ -30,25 +31,28 @@ const (
 	// wait until every instance refuses clients' writes and has finished the writes in flight (H10)
 	AlignGate      AlignAction = iota + 1
 	AlignReadLocal             // re-read the local log into Alignment.Local
-	// AlignRepair means that the broker has lost the last records from before the failover (H4). The caller stores the result of
-	// Book.Repair and re-reads the log.
+	// AlignRepair means that the broker has lost records that were mirrored before the last failover, so the stored translation of offsets
+	// is wrong (H4). The caller corrects the translation with [Book.Repair], stores the result in the ledger, and re-reads the log.
 	AlignRepair
 	AlignReadPair // read the source's ledger into Alignment.Record
 	AlignAskEpoch // query the local leader for the end offset of Epoch, and set LocalLog.EpochEnd
-	AlignRound    // set Alignment.Rounded to the base offset of the visible batch that contains T, or to T
-	AlignWait     // try again later, for the reason in Why
-	AlignCut      // store the truncated log, which Alignment.Cut returns, in one ledger write
+	// AlignRound means that the caller must round the truncation offset, AlignStep.T, down to the start of the visible batch that contains
+	// it. If no batch contains the offset, it stays the same. The result goes into Alignment.Rounded.
+	AlignRound
+	AlignWait // try again later, for the reason in Why
+	AlignCut  // store the truncated log, which Alignment.Cut returns, in one ledger write
 	// end the open transactions, which would block consumers (H9), and then re-read the local log
 	AlignEndTxns
 	AlignInstances // wait until the instances have read the truncation from the ledger
-	AlignMirror    // go to MIRRORING, whose first Fetch detects any remaining divergence (phase two)
+	AlignMirror    // go to MIRRORING, whose first Fetch detects any remaining divergence
 	AlignFail      // go to FAILED, for the reason in Why
-	// AlignAbort means that the caller must abort transactions in the local log, and then re-read that log. It concerns the transactions in
-	// Pair.LeftOut, which were not mirrored because they were open at the failover. If none of them is still open, the caller sets
-	// Alignment.Aborted instead.
+	// AlignAbort concerns the transactions that were open on this cluster when the clients failed over to the other one (Pair.LeftOut). The
+	// other cluster never got their records. If any of them is still open, the caller aborts it and re-reads the local log. If none is
+	// open, the caller sets Alignment.Aborted.
 	AlignAbort
-	// AlignTxns means that the caller must search below offset T for transactions that may have ended differently on the two clusters. The
-	// caller sets Alignment.Agreed to the offset of the first record of any such transaction.
+	// AlignTxns means that the caller must search the local log for transactions that may have ended differently on the two clusters. The
+	// search covers the offsets below AlignStep.T. The caller sets Alignment.Agreed to the lowest offset at which such a transaction
+	// begins.
 	AlignTxns
 )
 
@@ -62,14 +66,16 @@ type AlignStep struct {
 	T     int64 // AlignRound, AlignCut: the offset to truncate to
 	Empty bool  // AlignCut: drop the whole log, and begin at the source's log start
 	Live  bool  // AlignCut: the truncation hides records that were visible
-	// AlignCut: the topic is compacted and must be rebuilt, so store the result of Book.Beside in the same ledger write (H15)
+	// Shadow is set for AlignCut if a compacted topic must be rebuilt, which means that its visible records are written again. The caller
+	// begins the rebuild with [Book.Beside], in the ledger write that stores the truncation (H15).
 	Shadow bool
 	Pair   Pair // AlignCut: the last mirrored epoch and offset on which the truncation is based
 	Holder PairHolder
 	Epoch  int32 // AlignAskEpoch
 	Repair Repair
-	// Spanning widens the search of AlignTxns to every transaction whose marker lies at or after offset T. Otherwise the search covers only
-	// the transactions that were open at the failover (Pair.LeftOut) and were not aborted.
+	// Spanning applies to AlignTxns, the search for transactions that may have ended differently on the two clusters. If Spanning is set,
+	// the search covers every transaction whose marker lies at or after offset T. Otherwise it covers only the transactions that were open
+	// at the failover and were not aborted.
 	Spanning bool
 	// Same is the offset below which both logs have the same offsets and epochs. It is set for AlignCut.
 	Same int64
@@ -87,12 +93,17 @@ type Alignment struct {
 	TopicID string // the topic id in the source's current metadata
 	Discard bool   // the operator ran the failback with --discard-local
 
-	GateClosed bool      // every instance has acknowledged LOG_ALIGNMENT, or its lease has expired
+	// GateClosed says that no instance accepts clients' writes any more. Each instance has either acknowledged the state LOG_ALIGNMENT, or
+	// lost its lease.
+	GateClosed bool
 	Local      *LocalLog // nil until the log has been read
-	// the partition's state in the source's ledger; must be read after LOG_ALIGNMENT was stored, and is nil before
-	Record  *SourceRecord
-	Rounded *int64 // the result of AlignRound: the base offset of the local batch that contains T, or T
-	Taken   bool   // every instance that must be waited for has read the truncation from the ledger
+	// Record is the partition's state in the source's ledger, or nil if it has not been read yet. The caller must store the state
+	// LOG_ALIGNMENT first, and read Record afterwards.
+	Record *SourceRecord
+	// Rounded is the truncation offset, rounded down to the start of the local batch that contains it, if any batch does. The caller sets
+	// it in the step AlignRound.
+	Rounded *int64
+	Taken   bool // every instance that must be waited for has read the truncation from the ledger
 
 	Compacted bool  // cleanup.policy contains compact
 	Away      int64 // the time since the mirror last reached the source's log end, in the same unit as KeepTombs; -1 if unknown
@@ -100,8 +111,8 @@ type Alignment struct {
 	AwaySource int64
 	KeepTombs  int64 // the source's delete.retention.ms
 
-	// Transactions says that the caller supports the steps AlignAbort and AlignTxns. Otherwise the log is truncated to the first
-	// transaction that was still open at the failover.
+	// Transactions says that the caller can abort local transactions and look up their outcomes (AlignAbort and AlignTxns). If the caller
+	// can't, the truncation hides everything from the start of the oldest transaction that was open at the failover.
 	Transactions bool
 	Aborted      bool
 	Agreed       *int64
@@ -109,11 +120,12 @@ type Alignment struct {
 	OnlyMarkers bool
 }
 
-// Next returns the next step.
+// Next returns what the caller must do next to bring the partition from LOG_ALIGNMENT to MIRRORING.
 //
-// Open local transactions are aborted only after the truncation is stored, because the truncation offset must not exceed the local last
-// stable offset. An earlier abort would raise the last stable offset. After a crash, the next instance would then truncate to a higher
-// offset. Markers that are written after the truncation only raise the broker's offsets.
+// Next has the truncation stored in the ledger before it has the destination's remaining open transactions aborted. The order matters,
+// because the truncation offset must not exceed the destination's last stable offset, which an abort raises. If an instance aborted first
+// and then crashed, the next instance would truncate to a higher offset. Aborting afterwards is harmless, because the markers then raise
+// only the broker's offsets, not those that clients see.
 func (a *Alignment) Next() AlignStep {
 	if !a.GateClosed {
 		// An instance that still accepted writes would acknowledge records that the truncation hides (H10).
@@ -138,21 +150,25 @@ func (a *Alignment) Next() AlignStep {
 	return a.planTruncation()
 }
 
-// Rehearse predicts whether a failback can succeed. It runs while clients still write, so that a failback that must fail doesn't make the
-// topic read-only. It returns AlignGate if the failback may proceed. Otherwise it returns AlignReadPair, AlignReadLocal, AlignWait or
-// AlignFail. For AlignReadLocal, the caller needs to set only LocalLog.LiveNative. Next repeats every check after clients' writes have
-// stopped.
+// Rehearse predicts whether a failback can succeed. It runs while clients still write, so that the topic doesn't become read-only for a
+// failback that then fails. [Alignment.Next] repeats every check after clients' writes have stopped. The returned step has one of these
+// actions:
+//   - AlignGate: the failback may proceed.
+//   - AlignWait or AlignFail: the failback must wait, or can't succeed.
+//   - AlignReadPair or AlignReadLocal: the caller must read the source's ledger or the local log, and call Rehearse again. Of the local
+//     log, Rehearse needs only LocalLog.LiveNative.
 func (a *Alignment) Rehearse() AlignStep {
 	if a.Record == nil {
 		return AlignStep{Do: AlignReadPair}
 	}
 	if s, bad := a.checkSource(); bad {
-		s.Retry = s.Retry && !a.Record.Bare // if the source's address bypasses its proxy, only another address helps
+		// Bare means that the mirror is configured with the source's brokers instead of the source's proxy. Retrying can't fix that.
+		s.Retry = s.Retry && !a.Record.Bare
 		return s
 	}
 	if pair, _ := a.choosePair(); pair.None() && !a.Discard {
-		// If no failover has stored a last mirrored offset, the whole log would be dropped. That needs the operator's consent if clients
-		// have written to the log (E1).
+		// Only a failover stores how many records the two clusters share. Without that number, the failback must drop the whole local log.
+		// If clients have written to that log, the operator must consent (E1).
 		switch {
 		case a.Local == nil:
 			return AlignStep{Do: AlignReadLocal}
@@ -163,7 +179,8 @@ func (a *Alignment) Rehearse() AlignStep {
 	return AlignStep{Do: AlignGate}
 }
 
-// checkSource checks the partition's state in the source's ledger. It sets bad if the alignment must fail or wait.
+// checkSource checks that the source's ledger could be read, and that mirroring the source would not form a loop. If a check fails, bad is
+// true, and s tells the caller to wait or to go to FAILED.
 func (a *Alignment) checkSource() (s AlignStep, bad bool) {
 	switch r := a.Record; r.Reading {
 	case Absent, Present:
@@ -189,7 +206,8 @@ func (a *Alignment) checkSource() (s AlignStep, bad bool) {
 	return s, false
 }
 
-// choosePair returns the last mirrored epoch and offset on which the truncation is based, and the ledger that they come from.
+// choosePair returns the leader epoch and offset up to which the local log and the source's log share their records. An earlier failover
+// stored these numbers, in the ledger of either cluster. The second result says in which ledger.
 func (a *Alignment) choosePair() (Pair, PairHolder) {
 	return ChoosePair(a.Record.PairsNow(a.TopicID), a.Book.Self, a.Book.Pairs, a.Record.Identity(a.Cluster, a.TopicID))
 }
@@ -247,8 +265,8 @@ func (a *Alignment) planTruncation() AlignStep {
 		return empty // The truncation would leave no record.
 	}
 
-	// The truncation to t hides records if t lies below VEnd, the end of the visible log. The exception is a truncation to Rounded when
-	// only transaction markers follow (OnlyMarkers).
+	// Truncating to t hides records if t lies below the log end that clients see. There is one exception: t is the batch boundary that the
+	// caller has found (a.Rounded), and only transaction markers follow that boundary.
 	hidesRecords := t < a.Local.VEnd && (!a.OnlyMarkers || t < *a.Rounded)
 	s := AlignStep{Do: AlignCut, T: t, Same: same, Live: hidesRecords, Pair: pair, Holder: holder}
 
@@ -257,7 +275,9 @@ func (a *Alignment) planTruncation() AlignStep {
 	s.Shadow = s.Live && a.Compacted
 	away := a.Away
 	if holder == HeldBySource {
-		away = a.AwaySource // The source was a copy of this cluster until its failover, so only the time since that failover counts.
+		// The source copied this cluster until the clients failed over to the source. So this cluster can have missed only the tombstones
+		// that were written since that failover.
+		away = a.AwaySource
 	}
 	if TombstonesMissed(a.Compacted, away, a.KeepTombs) {
 		s.Shadow = true
@@ -274,7 +294,8 @@ func (a *Alignment) planTruncation() AlignStep {
 	return s
 }
 
-// afterTruncation returns the next step between the stored truncation and MIRRORING.
+// afterTruncation returns the next step for a partition whose truncation is already stored in the ledger. The remaining steps end open
+// transactions, wait for the other instances, and go to MIRRORING.
 func (a *Alignment) afterTruncation() AlignStep {
 	switch {
 	case a.Local.LSOBehind:
@@ -286,11 +307,12 @@ func (a *Alignment) afterTruncation() AlignStep {
 }
 
 // Cut returns the partition's state after the truncation that the AlignCut step s describes. The caller stores the result in one ledger
-// write. sourceStart is the source's log start offset, as clients see it. gen comes from NextGeneration, and lineage is a new random id for
-// the log's history.
+// write. sourceStart is the source's log start offset, as clients see it. gen is an unused number for the batches that will be mirrored
+// next ([Book.NextGeneration]).
 //
-// The history always gets a new id, because the log may now be mirrored from a third cluster or in a ring (M18). A last mirrored offset
-// ([Pair]) that was stored with the old id stays valid up to the truncation offset.
+// lineage is a new random id for the log's history. The log always gets a new id, because the records after the truncation may come from a
+// third cluster, or from a ring of mirrors (M18). What a failover has stored under the old id ([Pair]) stays valid only up to the
+// truncation offset.
 func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage string) (Book, error) {
 	b := a.Book
 	b.Source = a.Record.Identity(a.Cluster, a.TopicID)
@@ -310,16 +332,19 @@ func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage strin
 	return b, nil
 }
 
-// PhaseOne returns the offset to which a failback first truncates l. A record is kept only if its epoch is at most the last mirrored epoch
-// p.LME, and its offset is below p.LMO. A check of the epoch alone would keep records that only one cluster wrote in that epoch (E3, E4). l
-// must be a result of Join, and end is the end of its last visible batch.
+// PhaseOne returns the offset to which a failback truncates l before mirroring begins. (In phase two, the first Fetch may show that more
+// must go.) A record is kept only if its epoch is at most p.LME, the last mirrored epoch, and its offset is below p.LMO, the first offset
+// that was not mirrored. A check of the epoch alone would keep records that only one cluster wrote in that epoch (E3, E4).
+//
+// l must include the leader epochs of clients' writes, which [Log.Join] adds. end is the end of l's last visible batch.
 func (l *Log) PhaseOne(p Pair, end int64) int64 {
 	e, at := l.EndOffsetFor(p.LME, max(end, p.LMO))
 	return PhaseOneAnswer(p, Entry{Epoch: e, Start: at}, end)
 }
 
-// PhaseOneAnswer is like [Log.PhaseOne], but for a log whose leader epoch history is unknown (M25). epochEnd is the local leader's response
-// to OffsetForLeaderEpoch for p.LME. It has the end offset of that epoch, or is (-1, -1) if no local epoch is higher.
+// PhaseOneAnswer returns the offset to which a failback truncates a log whose leader epoch history is unknown (M25). It replaces
+// [Log.PhaseOne] for such a log. epochEnd is the local leader's response to OffsetForLeaderEpoch for the last mirrored epoch, p.LME. The
+// response has the end offset of that epoch, or is (-1, -1) if no local epoch is higher.
 func PhaseOneAnswer(p Pair, epochEnd Entry, end int64) int64 {
 	t := min(p.LMO, end)
 	if epochEnd.Epoch >= 0 {

@@ -16,33 +16,38 @@ import (
 // the old log doesn't grow.
 type Shadow struct {
 	Log Log `json:"log"`
-	// Target is the offset that the replacement log must reach before clients may see it. It is the truncation offset, or the end that the
-	// visible log had before the destination lost records.
+	// Target is the offset that this log must reach before clients may see it. After a truncation, Target is the truncation offset. If the
+	// destination has lost records, Target is the log end that clients saw before the loss.
 	Target int64 `json:"target"`
 	// Local says that the replacement log is copied from the local, visible log. A failover does that, because the source may be lost.
 	Local bool `json:"local,omitempty"`
-	// Anew says that the replacement log is copied from the source's log start. The local log cleaner may have removed a key's value in
-	// favour of a newer record, which a truncation has since hidden. Copying from the start restores such values.
+	// Anew says that the rebuild copies the source's whole log. That restores values which the destination has lost. A key's value is lost
+	// if the cleaner removed it because of a newer record, and a truncation then hid the newer record.
 	Anew bool `json:"anew,omitempty"`
 }
 
-// ShadowStart holds the arguments with which [Book.Beside] begins to rebuild a compacted partition: the offsets at which the replacement
-// log starts and must end, and where its records come from.
+// ShadowStart holds the arguments of [Book.Beside], which begins to rebuild a compacted partition. A rebuild writes the visible records
+// again at the end of the broker's log, so that the cleaner doesn't keep hidden records in their place. The arguments say which offsets to
+// write again, and where to read the records.
 type ShadowStart struct {
-	From   int64 // the first offset to copy, as clients see it: the source's log start, or a batch's base offset
-	Keep   bool  // the records below From stay visible and aren't copied, because all hidden batches are delayed duplicates (H1)
+	From int64 // the first offset to copy, as clients see it: the source's log start, or a batch's base offset
+	// Keep says that the records below From stay where they are, and aren't written again. That is safe only if every hidden batch is a
+	// duplicate of visible records, as a delayed write is (H1).
+	Keep   bool
 	Local  bool
 	Target int64
 	PEnd   int64 // the broker's log end offset
 	PEpoch int32
-	// the number that the replacement log's batches get in their headers; must differ from the number that the truncation used
-	// (Book.NextGeneration)
+	// Gen is the generation number that the rewritten batches get in their headers, from [Book.NextGeneration]. No range of the visible log
+	// may have the same number, not even the range that the preceding truncation has opened.
 	Gen int16
 }
 
-// Beside begins to rebuild a compacted log, by adding a replacement log ([Shadow]) to b. b.Log must just have been truncated, with nothing
-// mirrored since. The caller stores the truncation and the replacement log in one ledger write. An earlier replacement log is abandoned,
-// and its batches stay hidden.
+// Beside begins to rebuild a compacted partition, so that the cleaner doesn't keep hidden records in place of visible ones. It adds a
+// second log ([Shadow]) beside b.Log, into which the mirror then writes the visible records again. Any unfinished rebuild is abandoned, and
+// its batches stay hidden.
+//
+// Call Beside directly after truncating b.Log, before anything more is mirrored. Store both changes in one ledger write.
 func (b Book) Beside(s ShadowStart) (Book, error) {
 	if o := b.Log.Open(); o == nil || o.Kind != Mirrored {
 		return b, errors.New("epoch: a shadow can't begin while the log is not truncated")
@@ -59,9 +64,9 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 		n = n.AdvanceStart(b.Log.Start)
 	}
 
-	// The replacement log restores every key's value if it is copied from the source's log start. That is the case if it keeps no old
-	// records. It is also the case if the kept records come from an earlier rebuild from the source's log start. A copy of the local log
-	// restores nothing, because the local cleaner may have removed values.
+	// anew says that the rebuild restores every key's value. For that, all its records must come from the source, beginning at the source's
+	// log start. A rebuild that leaves the first records in place (s.Keep) qualifies only if an earlier such rebuild wrote those records. A
+	// rebuild that reads the destination's own log (s.Local) never qualifies, because the cleaner may have removed values from that log.
 	fromStart := !s.Keep || (b.Shadow != nil && b.Shadow.Anew)
 	anew := !s.Local && fromStart
 	b.Shadow = &Shadow{Log: *n, Target: s.Target, Local: s.Local, Anew: anew}
@@ -70,7 +75,8 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 	return b, b.ValidateShadow()
 }
 
-// Work returns the log that the mirror writes to. That is the replacement log during a rebuild, and otherwise the visible log.
+// Work returns the log that the mirror writes to. Normally that is b.Log, which clients read. While a compacted partition is being rebuilt,
+// it is the log that will replace b.Log (b.Shadow).
 func (b Book) Work() *Log {
 	if b.Shadow != nil {
 		return &b.Shadow.Log
@@ -78,9 +84,10 @@ func (b Book) Work() *Log {
 	return b.Log
 }
 
-// WithWork returns b with l as the log that the mirror writes to. During a rebuild, it keeps Bump, MaxEpoch and LastGen equal in the
-// replacement log and the visible log, because these values belong to the partition. It also advances the visible log's start offset to
-// that of l.
+// WithWork returns b with l as the log that the mirror writes to. Normally l simply becomes b.Log.
+//
+// While a compacted partition is being rebuilt, l becomes the log that will replace b.Log (b.Shadow). WithWork then advances b.Log's start
+// offset to that of l. It also makes the two logs agree on the counters that belong to the whole partition: Bump, MaxEpoch and LastGen.
 func (b Book) WithWork(l *Log) Book {
 	if b.Shadow == nil {
 		b.Log = l
@@ -113,15 +120,16 @@ func (b Book) NextGeneration(exclude int16) (int16, error) {
 	return b.Work().NextGeneration(taken)
 }
 
-// ViewLost truncates the visible log to c.T, because the destination has lost some of its records during a rebuild. The replacement log
-// keeps its target offset, so clients see a lower log end only until the rebuild is complete.
+// ViewLost handles a loss of records on the destination while a compacted partition is being rebuilt. It truncates b.Log, which clients
+// still read, to c.T. The rebuild still copies up to the original offset, so clients see the lower log end only until the rebuild is
+// complete.
 func (b Book) ViewLost(c CutTo) (Book, error) {
 	n, err := b.Log.Cut(c.T, c.PEnd, c.PEpoch, c.Gen)
 	if err != nil {
 		return b, err
 	}
-	// The rebuild brings back the source's current records, which may differ from the lost ones. So the stored last mirrored offsets
-	// (b.Pairs) must be lowered, as after any loss.
+	// b.Pairs says up to which offsets this log equals other clusters' logs. The records that replace the lost ones may be different, so
+	// these offsets must not stay above the truncation offset.
 	t := n.Open().VStart
 	b.Pairs = LowerPairs(b.Pairs, b.Log.Chain, t, len(n.Chain) == 0)
 	b.Self.Before = lowerPast(b.Self.Before, t)
@@ -134,16 +142,17 @@ func (b Book) ViewLost(c CutTo) (Book, error) {
 	return b, b.ValidateShadow()
 }
 
-// Due reports whether the replacement log may be complete. position is the first source offset that has not been copied into it. If Due
-// returns true, the caller uses a [Truncation] to check that the source still has the records of the visible log. If the source has them
-// and position is below Target, the rebuild must continue.
+// Due reports whether the rebuild of a compacted partition may be complete. position is the first source offset that the rebuild has not
+// copied yet. Due returns true once position has reached s.Target, the offset at which the rebuild should end. A source that has lost
+// records may end below s.Target, so Due also returns true at the source's log end, sourceEnd (-1 if unknown).
 //
-// A source that has lost more records may never reach Target. So Due also returns true at the source's log end, sourceEnd, which is -1 if
-// unknown.
+// The caller then uses a [Truncation] to check that the source still has all records that clients see. If the source has them and position
+// is below s.Target, the rebuild must continue.
 func (s *Shadow) Due(position, sourceEnd int64) bool {
 	switch {
 	case s == nil || s.Local:
-		return false // No rebuild is under way, or it copies the local log, so the source's offsets don't apply.
+		// Either no rebuild is under way, or the rebuild reads from the destination and so doesn't depend on the source's offsets.
+		return false
 	case position >= s.Target:
 		return true
 	}
@@ -151,19 +160,21 @@ func (s *Shadow) Due(position, sourceEnd int64) bool {
 	return sourceEnd >= 0 && position >= sourceEnd
 }
 
-// WantsAnew reports whether a truncation to t forces the rebuild of a compacted log to restart at the source's log start. That is necessary
-// if the replacement log reuses the first records of the visible log. The cleaner may have removed some of these records in favour of later
-// records, which the truncation now hides.
+// WantsAnew reports whether a truncation to t forces the rebuild of a compacted partition to start again, from the source's log start. That
+// is necessary if the rebuild has left the log's first records in place instead of copying them from the source. Some keys may be missing
+// from those records: the cleaner removes a key's old value when a newer one exists, and the truncation may hide the newer one.
 func (b Book) WantsAnew(t int64) bool {
 	return b.Shadow != nil && !b.Shadow.Anew && t < b.Log.Open().VStart
 }
 
-// Switch completes a rebuild: it makes the replacement log the visible log. It also raises the leader epoch that clients see, so that
-// consumers validate their positions.
+// Switch completes the rebuild of a compacted partition: the newly written log (b.Shadow) replaces the log that clients read. Switch also
+// raises the leader epoch that clients see, so that consumers validate their positions.
 //
-// The caller has confirmed with a [Truncation] that the two logs don't diverge below t. So Switch keeps the leader epoch history below t,
-// even epochs of which compaction has left no record, and consumers' positions below t stay valid. If t is below the end of the visible
-// log, Switch truncates, and lowers the last mirrored offsets in b.Pairs.
+// The caller must have confirmed with a [Truncation] that the two logs don't diverge below t. Switch keeps the whole leader epoch history
+// below t, so consumers' positions below t stay valid. That includes the epochs whose records compaction has removed.
+//
+// If t is below the end of the old log, the replacement acts as a truncation. Switch then lowers the offsets up to which the log is known
+// to equal other clusters' logs (b.Pairs).
 func (b Book) Switch(t int64) (Book, error) {
 	if b.Shadow == nil {
 		return b, errors.New("epoch: there is no shadow")
@@ -202,10 +213,12 @@ func (b Book) Switch(t int64) (Book, error) {
 	return b, nil
 }
 
-// ValidateShadow checks the invariants between the replacement log of a rebuild and the visible log.
+// ValidateShadow checks the state of a compacted partition that is being rebuilt. It returns an error if the newly written log (b.Shadow)
+// is inconsistent with the log that clients read (b.Log).
 func (b Book) ValidateShadow() error { return b.Shadow.Validate(b.Log) }
 
-// Validate checks the invariants between the replacement log s, which may be nil, and the visible log.
+// Validate returns an error if s, the log that a rebuild is writing, is inconsistent with visible, the log that clients read. A nil s is
+// valid.
 func (s *Shadow) Validate(visible *Log) error {
 	if s == nil {
 		return nil
@@ -232,7 +245,8 @@ func (s *Shadow) Validate(visible *Log) error {
 	return nil
 }
 
-// HasGeneration reports whether a mirrored span of l has the generation number g.
+// HasGeneration reports whether the number g is in use in l. Each mirrored range of the log ([Span]) has such a number, its generation,
+// which its batches have in their headers.
 func (l *Log) HasGeneration(g int16) bool {
 	for i := range l.Spans {
 		if l.Spans[i].Kind == Mirrored && l.Spans[i].Gen == g {

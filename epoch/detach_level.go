@@ -5,16 +5,20 @@ import (
 	"fmt"
 )
 
-// Lead returns the broker's offset minus the offset that clients see, at the start of the log's newest range ([Span]). If clients write to
-// that range after a failover, the difference is the same for all its offsets.
+// Lead returns the broker's offset minus the offset that clients see, measured at the start of the log's newest range ([Span]). In a
+// failed-over partition, the same difference applies to every later offset. While the partition is being mirrored, the difference can
+// change from batch to batch.
 func (l *Log) Lead() int64 {
 	s := l.Open()
 	return s.PStart - s.VStart
 }
 
 // Level returns a log in which clients see the broker's own offsets from pEnd on, as a detach requires. The offsets that clients see skip
-// forward, which leaves a hole. The partition must be failed over, and Lead must not be negative. pEnd is the leader's log end, read while
-// no client can write. broker is the leader's epoch history for the log's newest range ([Span]).
+// forward to pEnd, which leaves a hole. They can't go back, so they must not be ahead of the broker's offsets ([Log.Lead]). The partition
+// must be failed over.
+//
+// pEnd is the leader's log end, read while no client can write. The parameter broker holds the leader's epoch history for the records that
+// clients have written since the failover.
 //
 // The leader epoch that clients see stays the same, because no record changes. Transactions may be open across pEnd.
 func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
@@ -36,8 +40,8 @@ func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 	next.VStart = pEnd
 	next.PStart = pEnd
 	next.PEpoch = max(s.PEpoch, broker.At(pEnd-1))
-	// Earlier releases of Lockstep expect a hidden batch before this span. They would also make a consumer skip records if its position is
-	// in the hole.
+	// Unmarked keeps earlier releases of Lockstep from misreading the new range of the log. They expect a hidden batch before each range
+	// that clients write, and this range has none. They would also make a consumer skip records if its position is in the hole.
 	next.Unmarked = true
 
 	n := l.Join(broker.Truncate(pEnd)).clone(len(l.Spans))
@@ -46,9 +50,11 @@ func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 	return n, n.Validate()
 }
 
-// levelEmpty does the work of Level if the log's newest range (span) has no batch. It raises the offset at which that span begins for
-// clients. The old start then no longer hides the previous span's truncated batches. So the previous span's PEnd must mark where its
-// visible batches end.
+// levelEmpty makes clients see the broker's own offsets, like [Log.Level], in a log to which no client has written since the failover. It
+// raises the offset at which clients' writes will begin.
+//
+// That offset also limits the previous range of the log ([Span]): batches at or above it are hidden. Raising it could make truncated
+// batches visible again. So the previous range must store in its PEnd where its visible batches end.
 func (l *Log) levelEmpty() (*Log, error) {
 	n := l.clone(len(l.Spans))
 	s := n.Open()
@@ -68,8 +74,9 @@ func (l *Log) levelEmpty() (*Log, error) {
 	return n, n.Validate()
 }
 
-// Continued returns the range of the log that clients wrote to until a detach changed the offsets ([Log.Level]). It returns nil unless the
-// newest range directly follows such a range. A client's transaction may begin in the returned range and end in the newest range.
+// Continued returns the range of the log ([Span]) that clients wrote between the failover and a detach. A detach ends that range and opens
+// a new one, in which clients see the broker's own offsets ([Log.Level]). A client's transaction may begin in the returned range and end in
+// the new one. Continued returns nil if the log's newest range was not opened in this way.
 func (l *Log) Continued() *Span {
 	i := len(l.Spans) - 2
 	if i < 0 || l.Open().Kind != Native || l.Lead() != 0 {
@@ -81,8 +88,9 @@ func (l *Log) Continued() *Span {
 	return nil
 }
 
-// Skipped returns the first offset of the hole that a detach ([Log.Level]) has left before the log's newest range. If there is no such
-// hole, Skipped returns the start of that range.
+// Skipped returns the first offset that a detach has skipped. A detach makes the offsets that clients see skip forward to the broker's own
+// offsets, which leaves a hole ([Log.Level]). If there is no such hole, Skipped returns the first offset of the log's newest range
+// ([Span]).
 func (l *Log) Skipped() int64 {
 	open := l.Open()
 	if s := l.Continued(); s != nil {
@@ -94,20 +102,22 @@ func (l *Log) Skipped() int64 {
 		return open.VStart // The leader epoch history is empty, so it doesn't show where the span began.
 	}
 	if open.Kind != Native || l.Lead() != 0 {
-		return open.VStart // Clients don't see the broker's own offsets, so Level has not run and has left no hole.
+		// After a detach, clients would see the broker's own offsets. They don't, so no detach has skipped offsets.
+		return open.VStart
 	}
-	// In this span, clients see the broker's leader epochs plus Bump. These epochs are at least PEpoch+Bump, and all earlier epochs are
-	// lower.
+	// Check whether the newest leader epoch in the history began with the last failover or later. Such an epoch is at least
+	// open.PEpoch+open.Bump, which is the broker's epoch at the failover plus the number that the proxy adds. All earlier epochs are lower.
 	if l.Chain[n-1].Epoch >= open.PEpoch+open.Bump && open.Bump > 0 {
-		// So the newest epoch belongs to this span. If Level has moved the span while it was empty, the epoch still begins at the span's
-		// former start, and the hole begins at that offset too.
+		// If no client wrote between the failover and the detach, the detach has only raised open.VStart. The history still has the old
+		// value as the start of the newest epoch, and the hole begins at that offset.
 		return min(l.Chain[n-1].Start, open.VStart)
 	}
 	return open.VStart
 }
 
-// NativeAt translates the broker's offset p to the offset that clients see. p should lie among the records that clients have written since
-// the failover, before or after a detach (see [Log.Continued]). For a lower p, NativeAt returns the offset at which these records begin.
+// NativeAt translates the broker's offset p to the offset that clients see. It is meant for records that clients have written since the
+// failover, including those written before a detach changed the offsets ([Log.Continued]). If p lies below these records, NativeAt returns
+// the offset at which they begin.
 func (l *Log) NativeAt(p int64) int64 {
 	if s := l.Continued(); s != nil && p < s.PEnd {
 		return s.VStart + max(p-s.PStart, 0)

@@ -12,37 +12,38 @@ import (
 type Repair struct {
 	P      int64
 	PEpoch int32
-	// Partial says that P is merely the start of the epoch history that was passed to NativeLost, so the right offset may be lower. The
-	// caller must call NativeLost again, with the history from the log start.
+	// Partial says that the repair may have to begin below P. [Log.NativeLost] computes P from the broker's leader epoch history, and the
+	// history that it was given began only at P. The caller must call NativeLost again, with the history from the log start.
 	Partial bool
 }
 
-// NativeLost checks whether the broker has lost records below the native span, which is the range that clients have written since the
-// failover. It returns the repair for such a loss. It returns nil if nothing is lost, or if retention has removed the span's start. The
-// instance that manages the partition calls it after each change of the broker's leader epoch. Until then, Produce and Fetch get retriable
-// errors.
+// NativeLost checks whether the broker has lost records from before the failover, and returns the repair for such a loss. It returns nil if
+// nothing is lost, or if retention has removed the start of the native span. The native span is the range of the log that clients have
+// written since the failover. The instance that manages the partition calls NativeLost after each change of the broker's leader epoch.
+// Produce and Fetch get retriable errors from the change until the call.
 //
-// pEnd is the leader's log end, and broker is the leader's epoch history from the span's PStart-1 or earlier. The history must include the
-// current epoch, even if that epoch has no batch yet (ChainWalk.Leads).
+// pEnd is the leader's log end. The parameter broker holds the leader's epoch history, beginning no later than the last offset before the
+// span. The history must include the current epoch, even if that epoch has no batch yet ([ChainWalk.Leads]).
 //
-// Two Kafka logs with the same epoch at one offset are equal up to that offset. So nothing is lost exactly if the log still has the span's
-// PEpoch at PStart-1. For a span that a repair opened, that epoch must instead begin at PStart. The log end alone proves nothing, because a
-// replica that was long out of sync may have other records at these offsets.
+// The check compares leader epochs, because two Kafka logs with the same epoch at one offset are equal up to that offset. The log end alone
+// proves nothing: a replica that was long out of sync may have other records at the same offsets. The span stores the epoch of the batch
+// before it, and nothing is lost if the broker still has that epoch at that place. If an earlier repair opened the span, the stored epoch
+// must instead begin at the span's start.
 //
-// The repaired span starts with the first epoch above NativeEpoch, so it includes writes that arrived before this check.
+// The repair begins at the first epoch above [Log.NativeEpoch], so it includes writes that arrived before this check.
 func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	s := l.Open()
 	if s == nil || s.Kind != Native {
 		return nil
 	}
 
-	// The broker's epochs can prove a loss only if they reach back to the batch before the span.
+	// The broker's epoch history can prove a loss only if it includes the last batch before s, the range that clients write.
 	reachesBack := len(broker) > 0 && broker[0].Start < max(s.PStart, 1)
 	intact := s.sameLogBelow(broker)
 	switch {
 	case pEnd < s.PStart:
-		// An unclean election has left the log shorter than the span's start. Clients' next writes would be appended below the span, so
-		// they would be acknowledged but stay hidden (H4).
+		// After an unclean election, the log ends below the offset at which clients' writes are expected to begin. The proxy doesn't show
+		// clients' batches below that offset, so the next writes would be acknowledged but stay hidden (H4).
 	case !reachesBack:
 		return nil // The broker's epoch history begins later, as it does after retention, so it can't show a loss.
 	case intact:
@@ -58,8 +59,8 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	return &Repair{P: pEnd, PEpoch: least}
 }
 
-// sameLogBelow reports whether the broker's leader epoch history proves that the log before s is unchanged since s was opened. s is a range
-// that clients write after a failover.
+// sameLogBelow reports whether the broker still has the records that preceded s when s was created. s is a range of the log that clients
+// write after a failover. The evidence is the broker's leader epoch history.
 func (s *Span) sameLogBelow(broker Chain) bool {
 	switch {
 	case broker.At(s.PStart-1) == s.PEpoch:
@@ -67,26 +68,28 @@ func (s *Span) sameLogBelow(broker Chain) bool {
 	case s.PStart == 0 && s.PEpoch == 0:
 		return true // The span begins the log, so nothing below it can be lost.
 	}
-	// A span that Book.Repair has opened begins at the first offset of its epoch.
+	// s may have been created by [Book.Repair], after an earlier loss. Then s begins at the first offset of its leader epoch. If that epoch
+	// still begins at the same offset, the log below it is unchanged.
 	return slices.Contains(broker, Entry{Epoch: s.PEpoch, Start: s.PStart})
 }
 
-// NativeEnd translates the broker's log end pEnd to the log end that clients see. The partition must be failed over, and NativeLost must
-// have found no loss. The result is never below the start of the log's newest range, regardless of retention. Transaction markers at the
-// end are included, as in Kafka.
+// NativeEnd translates the broker's log end pEnd to the log end that clients see. The partition must be failed over, and the broker must
+// not have lost records from before the failover ([Log.NativeLost]). The result is at least the offset at which clients' writes begin, even
+// if retention has removed records. Transaction markers at the end are included, as in Kafka.
 func (l *Log) NativeEnd(pEnd int64) int64 {
 	s := l.Open()
 	return s.VStart + max(pEnd-s.PStart, 0)
 }
 
-// Repair applies r after the broker has lost records: it opens a new range of the log ([Span]) for clients' writes. The caller stores the
-// result in one ledger write. vEnd is the end of the last visible batch below r.P, from a Recovery with PEnd = r.P.
+// Repair corrects the translation of offsets after the broker of a failed-over partition has lost records. It opens a new range of the log
+// ([Span]) for clients' writes, at the broker's offset r.P. vEnd is the end of the last visible batch below r.P, which a [Recovery] can
+// find. The caller stores the result in one ledger write.
 //
-// The last mirrored epochs and offsets in b.Pairs stay, because the loss is an unclean election on this cluster. After a failback, the
-// mirror's Fetch detects such a loss by the leader epoch (H4).
+// Repair doesn't lower the offsets up to which the log was mirrored (b.Pairs). The loss is an ordinary unclean election, so after a
+// failback the mirror's Fetch detects it by the leader epoch (H4).
 //
-// The number that the proxy adds to the leader epoch rises by 1, or as far as needed to exceed MaxEpoch. A larger step would save no
-// record.
+// The number that the proxy adds to leader epochs rises by 1, or as far as needed for clients to see a new highest epoch. Raising it
+// further would not prevent the loss of any record.
 func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 	n, err := b.Log.OpenNative(max(vEnd, b.Log.Start), r.P, r.PEpoch, 1)
 	if err != nil {
@@ -96,9 +99,11 @@ func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 	return b, nil
 }
 
-// Opening is the value of a hidden record that a failover can append to a partition, just before clients begin to write. If the ledger is
-// lost, the record has enough data to restore the offsets and epochs that clients see for their own writes (H3). Earlier releases always
-// wrote the record. Now a failover writes it only if [Stop].Bare is not set.
+// Opening is the value of a hidden record that a failover can append to a partition, just before clients begin to write. The record is a
+// backup for the case that the ledger is lost (H3). It says how to translate the broker's offsets and epochs for the records that follow
+// it.
+//
+// Earlier releases of Lockstep wrote the record at every failover. Now the option [Stop].Bare omits it.
 type Opening struct {
 	V       int    `json:"v"` // the format's version, which is 1
 	LMO     int64  `json:"lmo"`
@@ -112,11 +117,14 @@ type Opening struct {
 	Lineage string `json:"lineage"`
 }
 
-// Key returns the record's key. Each failover has its own key, so the log cleaner keeps the record.
+// Key returns the key of the hidden Kafka record in which a failover stores o. Each failover has its own key, so the log cleaner keeps the
+// record.
 func (o Opening) Key() string { return fmt.Sprintf("lockstep.span.%d", o.Gen) }
 
-// Log reconstructs the partition's [Log] from o. pEnd and pe are the broker's end offset and leader epoch of the batch that contains o. The
-// result shows only the records that clients wrote after the failover. Of the records that were mirrored before, only the leader epoch
+// Log reconstructs the partition's [Log] after the ledger was lost. o comes from the hidden batch that a failover appended to the
+// partition. pEnd is the broker's offset after that batch, and pe is the broker's leader epoch in that batch.
+//
+// The result shows only the records that clients wrote after the failover. Of the records that were mirrored before, only the leader epoch
 // history is known.
 func (o Opening) Log(pEnd int64, pe int32) *Log {
 	return &Log{
@@ -132,31 +140,49 @@ type StopAction uint8
 const (
 	StopQuiesce StopAction = iota + 1 // remove the fetcher, and wait for the writes in flight or abandon them
 	StopRead                          // get the leader epoch, and re-read the log under that epoch into Stop.Read
-	StopClosed                        // no longer returned, because a failover keeps all records that were visible (T1)
-	// begin to rebuild the compacted log from its own records, starting at From; store Book.Cut and Book.Beside in one ledger write (H1)
+	// StopClosed is no longer used. It made a failover search backwards for a batch that leaves no transaction open, but a failover must
+	// keep all records that clients have seen (T1).
+	StopClosed
+	// StopRebuild begins to rebuild a compacted log, so that the cleaner doesn't keep hidden records in place of visible ones (H1). The
+	// visible records from StopStep.From on will be written again. The caller calls [Book.Cut] and [Book.Beside], and stores the result in
+	// one ledger write.
 	StopRebuild
-	StopCopy     // copy the visible records into the replacement log, and then store the result of Book.Switch
-	StopOpen     // append a batch with the step's Opening, and read the batch back into Stop.Opened
-	StopWaitTxns // end the transaction that is open below the offset at which clients will begin to write, and check again (H9)
-	StopWrite    // store the step's Book, which has the whole result and the state STOPPED, in one ledger write
+	// StopCopy carries out the rebuild of a compacted log. The caller appends the visible records again, makes the copies visible with
+	// [Book.Switch], and stores the result in the ledger.
+	StopCopy
+	// StopOpen means that the caller must append a hidden record with the value StopStep.Opening, which serves as a backup of the ledger's
+	// entry. The caller then reads the record's batch back, and sets Stop.Opened.
+	StopOpen
+	// StopWaitTxns means that a transaction is still open on the destination, where it would block read_committed consumers (H9). The
+	// caller ends the transaction, and checks the last stable offset again.
+	StopWaitTxns
+	// StopWrite is the last action. The caller stores StopStep.Book in one ledger write. That value has the state STOPPED and everything
+	// else that the failover changes.
+	StopWrite
 	// append the source's committed records that the mirror still buffers behind an open transaction, and update Stop.Read (R5)
 	StopWindow
-	StopLook // with Stop.Bare: query the leader for its log end, and store the result in Stop.Opened
+	// StopLook replaces StopOpen if the failover appends no hidden record (Stop.Bare). The caller queries the leader for the log end, at
+	// which clients' writes will begin, and stores the result in Stop.Opened.
+	StopLook
 )
 
 // StopStep is one instruction that [Stop.Next] gives its caller during a partition's failover. It has an action and the action's arguments.
 // A field's comment names the actions that use the field.
 type StopStep struct {
-	Do      StopAction
-	Why     string
-	Again   bool // StopRead: the log was last read under an older leader epoch (F6)
-	Landing bool // StopRead: since the log was last read, writes have been appended or are waiting for replication
+	Do    StopAction
+	Why   string
+	Again bool // StopRead: the log was last read under an older leader epoch (F6)
+	// Landing is set for StopRead if more batches have arrived since the log was last read, such as delayed writes of the mirror. They may
+	// still be waiting for replication.
+	Landing bool
 	Opening Opening
-	From    int64 // StopRebuild: the first offset to copy; with Keep, the records below it stay visible
-	Keep    bool
-	T       int64 // StopRebuild: the end of the visible log
-	Book    Book
-	Pair    Pair // StopWrite: the last mirrored epoch and offset, whether new or unchanged
+	// From is set for StopRebuild, which writes a compacted log's visible records again. It is the first offset to write again. With Keep,
+	// the records below From stay visible where they are.
+	From int64
+	Keep bool
+	T    int64 // StopRebuild: the end of the visible log
+	Book Book
+	Pair Pair // StopWrite: the last mirrored epoch and offset, whether new or unchanged
 }
 
 // StopReading is what a failover has found by re-reading the destination's log under a known leader epoch. The failover uses it to
@@ -167,22 +193,27 @@ type StopReading struct {
 	Broker    Chain // the broker's own leader epoch history; needed if clients, not the mirror, wrote the end of the log
 	Recovered Recovered
 
-	// WindowDone says that the caller has appended the committed records that the mirror still buffered (StopWindow). PEnd and
-	// Recovered.Position then include these records. Recovered.Open is false if these records completed every transaction.
+	// WindowDone says that the step StopWindow is done. In that step, the caller appends the committed records that were still waiting in
+	// the mirror's buffer behind an open transaction. PEnd and Recovered.Position then include these records. If the copy now has only
+	// whole transactions, Recovered.Open is false.
 	WindowDone bool
-	Log        *Log  // the log with a span for the records that StopWindow has appended, or nil
-	LeftOut    []Txn // the source's transactions that were still open and are missing from the copy, oldest first
+	// Log is set if the failover has appended committed records from the mirror's buffer (StopWindow). It is the partition's log, extended
+	// so that these records are visible.
+	Log     *Log
+	LeftOut []Txn // the source's transactions that were still open and are missing from the copy, oldest first
 }
 
-// StopOpened is the broker's offset and leader epoch at which the log ends, just before a failover lets clients write. The failover
-// compares it with its earlier read of the log, to detect elections and delayed writes.
+// StopOpened is the broker's offset and leader epoch at which the log ends, just before a failover lets clients write. The failover has
+// read the log earlier. By comparing the two results, it detects an election or a write that happened in between.
 //
-// After StopOpen, it has the end offset and leader epoch of the batch that the failover has appended. After StopLook, it has the leader's
-// log end, including writes that are not committed yet, and the epoch under which the leader responded.
+// If the failover appends a hidden batch of its own (StopOpen), the values are that batch's end offset and leader epoch. Otherwise
+// (StopLook) they are the leader's log end, including writes that are not committed yet, and the epoch under which the leader responded.
 type StopOpened struct {
 	PEnd   int64
 	PEpoch int32
-	Last   int32 // StopLook: the broker's epoch of the batch that ends at Read.PEnd, or -1 if the log begins at that offset
+	// Last is the broker's leader epoch of the last batch that the failover has read, which ends at Stop.Read.PEnd. It is -1 if the log
+	// begins at that offset. Only the step StopLook sets it.
+	Last int32
 }
 
 // Stop is the state machine of one partition's failover, which leads from STOPPING to STOPPED. The caller fills in the fields that it
@@ -194,23 +225,25 @@ type Stop struct {
 	Book     Book
 	BumpStep int32
 
-	Quiet     bool
-	Leader    int32 // the destination's leader epoch, which the caller must read last
+	Quiet bool
+	// Leader is the destination's current leader epoch. The caller must query it after reading the log, so that Next can detect an election
+	// since the read.
+	Leader    int32
 	Read      *StopReading
 	Opened    *StopOpened
 	Unstable  bool // the broker's last stable offset lies below the offset at which clients' writes will begin
 	Compacted bool
 	Window    bool // the caller supports the step StopWindow
 
-	// Bare makes the failover append no batch of its own. The caller gets the step StopLook instead of StopOpen, and clients' writes begin
-	// at the log end in Read. A mirrored batch that arrives later is hidden. It leaves a hole among the clients' records, and shifts no
-	// offset (F11).
+	// Bare turns off the hidden batch that a failover otherwise appends before clients' writes ([Opening]). Clients' writes then begin
+	// directly at the end of the log. A delayed batch of the mirror may still arrive among these writes. Such a batch is hidden and leaves
+	// a hole, but doesn't change the offsets of other records (F11).
 	Bare bool
-	// Away says that the clients are moving to this cluster from the source, even if nothing has been mirrored since they last wrote to
-	// this cluster. The clients have seen the source's leader epochs, and their sequence numbers have advanced. So the failover must open a
-	// new range of the log ([Span]) instead of continuing their previous one (W22).
+	// Away says that the clients have been using the source, and are now moving back to this cluster. They have seen the source's leader
+	// epochs, and their sequence numbers have advanced. The range of the log ([Span]) that they last wrote on this cluster knows only the
+	// older values. So the failover must open a new range, even if nothing was mirrored in the meantime (W22).
 	Away bool
-	// Waited is how often the log was read again because of StopStep.Landing. The caller increments it.
+	// Waited is how often the log was read again because more batches had arrived (StopStep.Landing). The caller increments it.
 	Waited int
 }
 
@@ -227,12 +260,13 @@ func (s *Stop) Next() StopStep {
 		// Nothing was ever mirrored, so clients get the brokers' own offsets and epochs.
 		return s.finishUnchanged(Adopt(nil, s.Book.Log.Start))
 	case s.Book.BeforeCut() && s.Book.Log.Open().Bump == s.Book.Log.Bump && !s.Away:
-		// The failback has not truncated the log yet, so clients can go on writing with the offsets and epochs of the last failover (F1).
-		// That is not possible if the leader epoch that clients see has been raised since, or if the clients come back from the source
-		// (W22).
+		// This failover interrupts a failback that has not truncated the log yet. The log is as the previous failover left it, so clients
+		// can go on writing with the same offsets and epochs (F1). The condition excludes two cases: the leader epoch that clients see has
+		// been raised since, or the clients have seen the source's newer epochs (W22).
 		return s.finishUnchanged(s.Book.Log)
 	case s.Book.Shadow != nil && s.Book.Shadow.Local:
-		return StopStep{Do: StopCopy} // A rebuild that a failover has begun must be finished first (H1).
+		// The failover has begun to write the compacted log's visible records again, and must finish that first (H1).
+		return StopStep{Do: StopCopy}
 	case s.Read == nil:
 		return StopStep{Do: StopRead}
 	case s.Read.PEpoch != s.Leader:
@@ -248,14 +282,15 @@ func (s *Stop) Next() StopStep {
 	l := s.Book.Log
 	switch {
 	case s.Book.BeforeCut():
-		// The range that clients wrote is about to end. Only the broker has that range's leader epochs, so add them to the log's history
-		// now.
+		// The log still ends with records that clients wrote after the previous failover, and this failover starts a new range after them.
+		// Only the broker has the leader epochs of these records, so add them to the stored history now.
 		l = l.Join(s.Read.Broker)
 	case s.Window && !s.Read.WindowDone:
 		// The mirror may still buffer committed records. Without them, the log could end with half a transaction (M11).
 		return StopStep{Do: StopWindow}
 	case s.Read.Log != nil:
-		l = s.Read.Log // This log has a span for the records that StopWindow has appended (R5).
+		// This version of the log also shows the committed records that the failover has appended from the mirror's buffer (R5).
+		l = s.Read.Log
 	}
 
 	lme := l.Chain.Truncate(lmo).Newest()
@@ -263,7 +298,7 @@ func (s *Stop) Next() StopStep {
 		return s.finishBare(l, lmo, lme)
 	}
 
-	// Without Bare, the failover appends a batch of its own, and clients' writes begin after that batch.
+	// The failover appends a hidden batch as a backup of the ledger's entry, and clients' writes begin after that batch.
 	if s.Opened == nil {
 		bump := nativeBump(l, s.Read.PEpoch, s.BumpStep)
 		return StopStep{Do: StopOpen, Opening: Opening{
@@ -287,9 +322,9 @@ func (s *Stop) Next() StopStep {
 	return s.writeStep(l, n, lme, err)
 }
 
-// finishBare returns the last steps of a failover that appends no batch of its own (Bare). It compares the log as it was read (s.Read) with
-// the log end that the leader has reported since (s.Opened). lmo and lme are the offset and the leader epoch up to which the log was
-// mirrored.
+// finishBare returns the next step of a failover in which clients' writes begin directly at the log end (s.Bare). It first checks that the
+// log has not changed since it was read. For that it compares s.Read with s.Opened, the log end that the leader has reported afterwards.
+// lmo and lme are the offset and the leader epoch up to which the log was mirrored.
 func (s *Stop) finishBare(l *Log, lmo int64, lme int32) StopStep {
 	r, o := s.Read, s.Opened
 	switch {
@@ -299,13 +334,14 @@ func (s *Stop) finishBare(l *Log, lmo int64, lme int32) StopStep {
 		// The destination has had an election, or its log has become shorter, so s.Read is outdated (F6).
 		return StopStep{Do: StopRead, Again: true}
 	case o.PEnd > r.PEnd && s.Compacted:
-		// Batches have been appended since the log was read, and clients would never see them. On a compacted topic they must be inspected,
-		// because the cleaner could keep them in place of visible records (H1).
+		// More batches have arrived since the log was read, such as delayed writes of the mirror. If the failover finished now, they would
+		// be hidden. On a compacted topic, the cleaner could then keep them in place of visible records with the same keys (H1). So read
+		// the log again.
 		return StopStep{Do: StopRead, Landing: true}
 	case o.PEnd > r.PEnd && s.Waited < maxRereads && r.Log == nil:
-		// Batches have been appended since the log was read. They may be mirrored batches, which another read would include in the copy.
-		// The failover reads again only a few times. It doesn't read again once it has appended the records that the mirror still buffered
-		// (r.Log is set), because it would have to append them again.
+		// More batches have arrived since the log was read. They may be delayed writes of the mirror, so read the log again to make them
+		// part of the copy. This is tried only a few times. It is not tried once the failover has appended the mirror's buffered records
+		// (r.Log is set), because a new read would mean appending those records again.
 		return StopStep{Do: StopRead, Landing: true}
 	case s.Unstable:
 		// A transaction that is open below the offset at which clients begin to write would block read_committed consumers (H9).
@@ -320,32 +356,36 @@ func (s *Stop) finishBare(l *Log, lmo int64, lme int32) StopStep {
 	return s.writeStep(l, n, lme, err)
 }
 
-// findLMO returns the first offset that was not mirrored (LMO), or false and a step that must come first. The LMO is the position that was
-// recovered from the log, but at least the log start.
+// findLMO returns the first offset that was not mirrored (LMO). That is the offset at which mirroring would resume, according to s.Read. If
+// a compacted log must be rebuilt first, findLMO returns false and the step that begins the rebuild.
 //
-// The log start may lie inside a batch. The log is then truncated to that batch's base offset, so the position is below the log start until
-// a batch is mirrored (F8).
+// The LMO is never below the log start, although the offset at which mirroring would resume can be. If the source's log starts inside a
+// batch, the mirror goes back to that batch's base offset to copy the batch whole (F8).
 func (s *Stop) findLMO() (int64, StopStep, bool) {
 	r := &s.Read.Recovered
 	switch {
 	case s.Book.Shadow != nil:
-		// The source may be lost, so the unfinished rebuild can only be completed from the local, visible records.
+		// The mirror was rebuilding the compacted log from the source, and has not finished. The source may be lost, so rebuild the log
+		// from its own visible records instead.
 		return 0, s.rebuildStep(false, max(r.Position, s.Book.Log.Open().VStart), "a rebuild from the source was unfinished"), false
 	case s.Compacted && s.Book.Unlooked():
 		return 0, s.rebuildStep(false, max(r.Position, s.Book.Log.Open().VStart),
 			"the topic was not always compacted, and dead records may lie behind live ones"), false
 	case s.Compacted && (r.Dead.Any() || r.Dead.SameAhead > 0):
-		// The broker's log has hidden batches, which the cleaner may keep in place of older, visible records. Mirroring is ending, so no
-		// visible copies will follow them, and the log must be rebuilt. The rebuild may leave the log's first records in place only if all
-		// hidden batches are duplicates of visible ones (H1).
+		// The broker's log has hidden batches. The cleaner may keep their records in place of older, visible records with the same keys. To
+		// prevent that, the visible records must be written again after the hidden ones (H1). If all hidden batches merely duplicate
+		// visible ones, only the records from the first duplicate on need that.
 		onlyCopies := r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0
 		return 0, s.rebuildStep(onlyCopies, max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
 	}
 	return max(r.Position, s.Book.Log.Start), StopStep{}, true
 }
 
-// rebuildStep returns the step that appends the visible records again, after the last hidden batch. With keep, the copying starts at the
-// lowest offset that has a hidden duplicate. The rebuild needs no source, and preserves offsets and epochs.
+// rebuildStep returns the failover's step that rebuilds a compacted log. The rebuild appends the visible records again after the last
+// hidden batch, so that the cleaner keeps the visible ones. It needs no source, and preserves offsets and epochs.
+//
+// Normally all visible records are appended again. If keep is set, the rebuild begins at the lowest offset that has a hidden duplicate, and
+// earlier records stay in place.
 func (s *Stop) rebuildStep(keep bool, t int64, why string) StopStep {
 	l := s.Book.Log
 	step := StopStep{Do: StopRebuild, Why: why, Keep: keep, T: t, From: l.Spans[0].VStart}
@@ -355,9 +395,9 @@ func (s *Stop) rebuildStep(keep bool, t int64, why string) StopStep {
 	return step
 }
 
-// finishUnchanged returns the last step of a failover that comes before a failback has truncated the log. Clients go on writing with the
-// same offsets and epochs. The last mirrored epochs and offsets stay too, because new ones would cover records that were never compared
-// with the source (F1).
+// finishUnchanged returns the last step of a failover for a log that LOG_ALIGNMENT has not truncated yet. Clients go on writing with the
+// same offsets and epochs. The failover stores no new last mirrored offset. Such an offset would declare that the source has the same
+// records, but the two logs were never compared (F1).
 func (s *Stop) finishUnchanged(l *Log) StopStep {
 	b := s.Book
 	b.Log = l
@@ -371,11 +411,13 @@ func (s *Stop) writeStep(l, n *Log, lme int32, err error) StopStep {
 	b := s.Book
 	beforeTruncation := b.BeforeCut()
 	if err != nil {
-		// The new span would break an invariant, so s.Read no longer matches the log.
+		// The range for clients' writes could not be opened at the offsets in s.Read. Assume that s.Read is outdated, and read the log
+		// again.
 		return StopStep{Do: StopRead, Again: true, Why: err.Error()}
 	}
 
-	// No stored last mirrored offset may cover offsets at which clients will now write other records (H7).
+	// b.Pairs says up to which offsets this log equals other clusters' logs. Clients will now write new records from t on, so none of these
+	// offsets may stay above t (H7).
 	t := n.Open().VStart
 	b.Pairs = LowerPairs(b.Pairs, l.Chain, t, false)
 	pair := ValidPair(b.Pairs, s.Book.Source)
@@ -397,8 +439,9 @@ func (s *Stop) writeStep(l, n *Log, lme int32, err error) StopStep {
 	}
 
 	if beforeTruncation && s.Away && t > l.Open().VStart {
-		// Producers that move to this cluster get ids that are derived from n.LastGen, the log's generation number. The broker still has
-		// the ids from the producers' last time on this cluster, so a new number is needed (W22).
+		// Producers that move to this cluster get producer ids that are derived from the counter n.LastGen. The broker still remembers the
+		// ids that these producers used when they last wrote to this cluster. Advance the counter, so that they don't get the same ids
+		// again (W22).
 		if gen, err := n.NextGeneration(nil); err == nil {
 			n.LastGen = gen
 		}

@@ -8,8 +8,9 @@ const (
 	FenceMargin int32 = 3
 	// FenceHeadroom is how far above the source's epoch Lockstep raises the epoch that clients see.
 	FenceHeadroom int32 = 10
-	// BumpStep is the amount by which a failover raises the leader epoch that clients see. It exceeds the number of elections that a lost
-	// source is likely to have (M1).
+	// BumpStep is the amount by which a failover raises the leader epoch that clients see. The source may go on holding elections that the
+	// mirror never learns about. The step is large so that the source is unlikely to reach the new epoch. If both clusters wrote under the
+	// same epoch, consumers could not detect that the logs have diverged (M1).
 	BumpStep int32 = 1000
 )
 
@@ -19,14 +20,17 @@ type Fence uint8
 
 // These are the results of FenceFor. The zero value is not a result.
 const (
-	FenceNone  Fence = iota + 1
-	FenceLater       // append the batch, and raise the epoch that clients see in the background
-	FenceFirst       // go to EPOCH_FENCING, and append nothing until the higher epoch is stored in the ledger
+	FenceNone Fence = iota + 1
+	// FenceLater means that the mirror may go on appending. Meanwhile, a background task raises the epoch that clients see.
+	FenceLater
+	FenceFirst // go to EPOCH_FENCING, and append nothing until the higher epoch is stored in the ledger
 )
 
-// FenceFor compares the source's epoch e with the epoch that clients see while the destination broker's epoch is pe. e is the epoch of a
-// batch to append, or the leader epoch in the source's metadata. If e comes from metadata, the caller may defer FenceFirst until the next
-// append.
+// FenceFor decides whether the leader epoch that clients see must be raised, to stay above the source's epoch e. pe is the destination
+// broker's own epoch, from which the clients' epoch is computed.
+//
+// e comes from a batch that is about to be appended, or from the source's metadata. If e comes from metadata, even the result FenceFirst
+// needs no action before the next append.
 func (l *Log) FenceFor(e, pe int32) Fence {
 	shown := l.Shown(pe)
 	switch {
@@ -38,8 +42,11 @@ func (l *Log) FenceFor(e, pe int32) Fence {
 	return FenceNone
 }
 
-// Raised returns l with the leader epoch that clients see raised to e + headroom, or l itself if FenceFor returns FenceNone. It never
-// lowers the epoch. Raising the epoch needs a ledger write but no election. Outside tests, headroom is FenceHeadroom.
+// Raised returns a copy of l in which clients see the leader epoch e + headroom. e is the source's epoch, and pe is the destination
+// broker's own. If clients already see an epoch that is far enough above e ([Log.FenceFor]), Raised returns l itself. It never lowers the
+// epoch.
+//
+// Raising the epoch needs a ledger write but no election. Outside tests, headroom is FenceHeadroom.
 func (l *Log) Raised(e, pe, headroom int32) *Log {
 	bump := max(l.Bump, e+headroom-pe)
 	if l.FenceFor(e, pe) == FenceNone || bump == l.Bump {

@@ -10,7 +10,9 @@ type FetchCheck struct {
 	Start              int64 // the log start offset that clients see
 	VirtualEnd         int64 // the end of the last visible batch
 	Position           int64 // the first source offset that is not yet mirrored; at least VirtualEnd
-	EverShown          int64 // the highest log end or Position that clients were shown since the last truncation
+	// EverShown is an upper limit for the offsets that clients have been shown since the last truncation. It is the highest value that the
+	// log end or Position has had in that time.
+	EverShown int64
 }
 
 // FetchAnswer is the result of validating one partition of a Fetch request, as a broker does before it reads. It says whether the proxy
@@ -19,12 +21,14 @@ type FetchAnswer uint8
 
 // These are the results of CheckFetch. The zero value is not a result.
 const (
-	FetchRead         FetchAnswer = iota + 1
-	FetchEmpty                    // the offset is in (VirtualEnd, Position], so there is nothing to read yet (H11)
-	FetchFenced                   // FENCED_LEADER_EPOCH
-	FetchUnknownEpoch             // UNKNOWN_LEADER_EPOCH
-	FetchOutOfRange               // OFFSET_OUT_OF_RANGE
-	FetchDiverging                // the response has a DivergingEpoch and no records
+	FetchRead FetchAnswer = iota + 1
+	// FetchEmpty means that there is nothing to read yet. The offset lies after the last visible batch, but not beyond the next offset that
+	// the mirror will copy (H11).
+	FetchEmpty
+	FetchFenced       // FENCED_LEADER_EPOCH
+	FetchUnknownEpoch // UNKNOWN_LEADER_EPOCH
+	FetchOutOfRange   // OFFSET_OUT_OF_RANGE
+	FetchDiverging    // the response has a DivergingEpoch and no records
 	// OFFSET_NOT_AVAILABLE: the offset is beyond the known log end, but clients were shown it before and it has not been truncated (H12)
 	FetchNotAvailable
 )
@@ -55,8 +59,9 @@ func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 			return FetchUnknownEpoch, none
 		}
 	}
-	// Clients may already have been shown an offset above the mirror's position. In that case, either this instance or a new leader's high
-	// watermark is lagging.
+	// behind says that the requested offset lies beyond what this instance knows to be mirrored, although clients may have been shown it
+	// before. Then the client is not at fault. This instance's information may be outdated, or a new leader's high watermark may not have
+	// caught up yet.
 	behind := c.Offset > c.Position && c.Offset <= c.EverShown
 	if c.LastFetchedEpoch >= 0 {
 		e, end := l.EndOffsetFrom(c.LastFetchedEpoch, c.Start, c.Position)
@@ -97,8 +102,9 @@ func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool
 		return min(end, localEnd), false
 	}
 	if c[0].Epoch > epoch {
-		// The source has none of the local epochs. If truncating to end would remove nothing, the source would send the same response for
-		// ever. In that case, truncate to the start of the first local epoch. Kafka's own look-up returns that offset at once.
+		// All local epochs are higher than the epoch in the response, so the source has none of them. Truncate to end if that removes
+		// something. Otherwise truncate to the start of the first local epoch, or the follower would get the same response for ever. (A
+		// Kafka follower goes to that start straight away.)
 		if end < localEnd {
 			return end, false
 		}
@@ -122,11 +128,13 @@ type RangeAction uint8
 const (
 	RangeGoOn RangeAction = iota + 1 // continue at the current position
 	RangeCut                         // truncate to the end of the source's log, which is shorter than the copy
-	// retention has removed the records at the position, so call Log.Restart with the source's start and report the gap
+	// RangeRestart means that the source's retention has removed records before the mirror copied them. The mirror restarts the copy at the
+	// source's log start ([Log.Restart]), and reports the offsets that it has missed.
 	RangeRestart
 )
 
-// OutOfRange returns the action and the offset at which to continue. sourceStart and sourceEnd must be freshly read.
+// OutOfRange decides what the mirror does after its Fetch at the offset position has failed with OFFSET_OUT_OF_RANGE. It also returns the
+// offset at which to continue. sourceStart and sourceEnd are the bounds of the source's log, and must be freshly read.
 func OutOfRange(position, sourceStart, sourceEnd int64) (a RangeAction, at int64) {
 	switch {
 	case sourceEnd < position:
@@ -137,9 +145,9 @@ func OutOfRange(position, sourceStart, sourceEnd int64) (a RangeAction, at int64
 	return RangeGoOn, position
 }
 
-// HighWatermark returns the high watermark that a client gets in a Fetch response. last is the response's last batch, or the zero value if
-// the response is empty. hw is the broker's own high watermark. knownEnd is the highest log end, in clients' offsets, that is known to lie
-// below hw.
+// HighWatermark returns the high watermark that a client gets in a Fetch response. The broker's own high watermark, hw, must be translated,
+// because clients see other offsets than the broker's. last is the response's last batch, or the zero value if the response is empty.
+// knownEnd is an offset as clients see it: the end of the latest batch that is known to be committed.
 func (l *Log) HighWatermark(last Placed, hw, knownEnd int64) int64 {
 	end := max(last.VEnd, knownEnd)
 	if last.PEnd <= last.P {

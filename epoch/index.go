@@ -41,8 +41,8 @@ func (x *Index) Add(v, p int64) {
 		return
 	}
 
-	// The old samples from i to j-1 are outdated, so the new sample's neighbours are i-1 and j. The new sample is dropped if it lies less
-	// than x.step offsets from a neighbour. Otherwise the index would fill up with samples that save no reading.
+	// The index entries from i to j-1 are outdated, so the new entry's neighbours are i-1 and j. The new entry is dropped if it lies less
+	// than x.step offsets from a neighbour. So close an entry would hardly shorten a search in the log, and would only fill the index.
 	nearPrevious := i > 0 && v-x.s[i-1].V < x.step
 	if nearPrevious || (j < len(x.s) && x.s[j].V-v < x.step) {
 		x.s = append(x.s[:i], x.s[j:]...)
@@ -78,7 +78,7 @@ func (x *Index) thin() {
 	}
 }
 
-// Floor is the sample with the largest V at or below v.
+// Floor returns the index entry for the last batch that begins at or below v, where v is an offset as clients see it.
 func (x *Index) Floor(v int64) (Sample, bool) {
 	i := sort.Search(len(x.s), func(i int) bool { return x.s[i].V > v })
 	if i == 0 {
@@ -101,7 +101,8 @@ func (x *Index) DropFromV(t int64) {
 	x.s = x.s[:sort.Search(len(x.s), func(i int) bool { return x.s[i].V >= t })]
 }
 
-// DropFrom removes the samples at or above the broker's offset p, after the broker has lost the log's tail.
+// DropFrom removes the index entries for the batches at or above offset p of the broker's log. Call it after the broker has lost the log's
+// tail.
 func (x *Index) DropFrom(p int64) {
 	x.s = x.s[:sort.Search(len(x.s), func(i int) bool { return x.s[i].P >= p })]
 }
@@ -132,12 +133,12 @@ func (x *Index) Follow(old, l *Log) {
 	}
 }
 
-// SeekV returns the broker's offset p at which to start reading for the clients' offset v. All visible batches that contain or follow v lie
-// at or after p. span is the index of the range in l.Spans that contains p. If no range contains v, span is -1 and p is the first range's
-// start. x may be nil.
+// SeekV translates v, an offset as clients see it, to the broker's offset p at which to start reading. All visible batches that contain or
+// follow v lie at or after p. The index x makes p more precise, and may be nil. span is the index of the range in l.Spans that contains p.
+// If no range contains v, span is -1 and p is the first range's start.
 //
-// The caller reads from p, and classifies the batches with Walk(from, false). If x has a sample for the batch at p, from is that batch's
-// offset for clients. The check for missing batches is then exact from that batch on. Otherwise from is v.
+// The caller reads from p, and uses l.Walk(from, false) to find out which batches are visible. If x lists the batch at p, from is that
+// batch's offset as clients see it. The walk can then detect any batch that is missing after that one. Otherwise from is v.
 func (l *Log) SeekV(x *Index, v int64) (p, from int64, span int) {
 	span = l.SpanAtV(v)
 	if span < 0 {
@@ -274,7 +275,8 @@ func (x *TimeIndex) DropFrom(p int64) int64 {
 		from = x.e[n-1].p
 		x.e = x.e[:n-1]
 	}
-	// The offset of the last remaining batch is unknown. With from-1, Add accepts every batch that can follow.
+	// Add rejects a batch at or below x.p, which normally is the offset of the last batch. That offset is unknown now, so use from-1, which
+	// lets the caller add batches from the offset from on.
 	x.p = from - 1
 	x.any = len(x.e) > 0
 	return from

@@ -11,29 +11,30 @@ type Book struct {
 	Log      *Log
 	Shadow   *Shadow  // the replacement log while a compacted topic is being rebuilt, and otherwise nil (H15)
 	Self     Identity // the identity of the destination's own log
-	// Lacks says that the compacted log may be missing values that the source still has, because a failover rebuilt it from local records
-	// only. Either the cleaner had removed these values in favour of hidden records, or an unfinished rebuild from the source was meant to
-	// restore them. The next copy from the source's log start brings the values back.
+	// Lacks is set if this compacted log may be missing values that the source still has. That happens when a failover writes the log's
+	// visible records again without using the source. The cleaner may already have removed some values because of newer records that are
+	// now hidden, and only the source could have restored them. The values come back when the mirror next copies the source's whole log.
 	Lacks bool
-	// Plain says that the topic was, or may have been, uncompacted at some time since this log was begun or last rebuilt in full. During
-	// that time, no instance checked whether hidden batches follow visible ones.
+	// Plain says that the topic may have been uncompacted at some time since this log was created or last rewritten in full. In an
+	// uncompacted topic, no instance checks whether hidden batches follow visible ones. If the topic becomes compacted, the cleaner could
+	// keep such hidden batches in place of visible records.
 	Plain bool
-	// Source identifies the source's log as it was during LOG_ALIGNMENT. [Alignment.Cut] sets it, and a failover copies it into the new
-	// [Pair].
+	// Source holds the cluster id, topic id and history id that the source's log had during LOG_ALIGNMENT. [Alignment.Cut] sets it. A
+	// failover stores these ids with the last mirrored offset ([Pair]), to say which log was mirrored.
 	Source Identity
 	Pairs  []Pair
 }
 
-// BeforeCut reports whether the current mirror has not yet truncated the log in LOG_ALIGNMENT. The result comes from the log itself, so no
-// separately stored flag can contradict the log (F1, F10). Before the truncation, the log's newest range ([Span]) is the one that clients
-// wrote, or the log has no range. The truncation opens a mirrored range.
+// BeforeCut reports whether the truncation in LOG_ALIGNMENT is still to come. That is the case if the log is new, or still ends with a
+// range of clients' writes ([Span]), because the truncation adds a range for mirrored batches. The result is derived from the log itself,
+// because a separately stored flag could contradict the log (F1, F10).
 func (b Book) BeforeCut() bool {
 	s := b.Log.Open()
 	return s == nil || s.Kind == Native
 }
 
-// Unlooked reports whether hidden records may follow visible ones without any instance having checked for them. That matters once the topic
-// has become compacted (M17, H1).
+// Unlooked reports whether the log may have hidden records after visible ones, which no instance has checked for. That matters once the
+// topic has become compacted, because the cleaner keeps the last record of each key even if that record is hidden (M17, H1).
 func (b Book) Unlooked() bool { return b.Plain && b.Shadow == nil && len(b.Log.Spans) > 1 }
 
 // To returns b in state s, or an error if [AllowedBack] forbids the change.
@@ -58,8 +59,9 @@ func Adopt(broker Chain, start int64) *Log {
 	}
 }
 
-// Join returns l with the leader epochs of clients' writes since the failover added to Chain and MaxEpoch. broker is the broker's own epoch
-// history. Call Join before any change that ends the range of these writes, such as a truncation.
+// Join returns a copy of l with a complete leader epoch history (Chain and MaxEpoch). After a failover, only the broker keeps track of the
+// epochs under which clients write. Join takes these epochs from broker, the broker's own epoch history. Call Join before a truncation, or
+// any other change that ends the range of clients' writes.
 func (l *Log) Join(broker Chain) *Log {
 	n := *l
 	n.Chain = l.Joined(broker).AdvanceStart(l.Start)
@@ -70,21 +72,27 @@ func (l *Log) Join(broker Chain) *Log {
 // CutTo holds the arguments for truncating a mirrored partition's log: the offset to truncate to, and where the log currently ends. The
 // values must come from a fresh read of the log, never from memory, because the destination may have lost the log's tail unnoticed (F4d).
 type CutTo struct {
-	// the offset to truncate to, rounded down to a batch's base offset; if it is the log end, a new span begins but no record is hidden
+	// T is the offset to truncate to, as clients see it, rounded down to a batch's base offset. If T is the log end, the truncation hides
+	// no record, and only begins a new range of the log ([Span]).
 	T      int64
 	VEnd   int64 // the end of the last visible batch; if it is above T, the truncation hides visible records
 	PEnd   int64 // the broker's log end offset
 	PEpoch int32 // the destination's leader epoch
 	Gen    int16 // the new span's number, from NextGeneration
-	// MoveStart allows the truncation to lower the log start that clients see, if the truncation offset lies below that start. It is set
-	// when the source has lost records (see [Truncation]), because the source then has other records at these offsets. It is not set if the
-	// truncation only goes back to the beginning of the batch in which the log starts (F8).
+	// MoveStart matters if the truncation offset lies below the log start that clients see. If MoveStart is set, the log start is lowered
+	// to the truncation offset.
+	//
+	// Set it when the source has lost records (see [Truncation]), because the source will write new records from the truncation offset on.
+	// Don't set it when the log starts inside a batch, and the truncation only goes back to that batch's base offset (F8).
 	MoveStart bool
 }
 
-// Cut truncates the log to c.T, by opening a new range ([Span]) at that offset. It also truncates the leader epoch history, and lowers the
-// last mirrored offsets in b.Pairs. If it hides visible records, it raises the leader epoch that clients see, so that consumers validate
-// their positions (M2). If clients wrote the end of the log, b.Log must be a result of Join.
+// Cut truncates the log and its leader epoch history to c.T. It also lowers the offsets up to which the log is known to equal other
+// clusters' logs (b.Pairs). If it hides visible records, it raises the leader epoch that clients see, so that consumers validate their
+// positions (M2).
+//
+// If clients wrote the end of the log, the stored history lacks the epochs of their writes. The caller must first add them to b.Log with
+// [Log.Join].
 func (b Book) Cut(c CutTo) (Book, error) {
 	truncate := b.Log.Cut
 	if c.T < c.VEnd {
@@ -94,7 +102,8 @@ func (b Book) Cut(c CutTo) (Book, error) {
 	if err != nil {
 		return b, err
 	}
-	t := n.Open().VStart // below c.T if the truncation has removed a span that began at a lower offset (H5)
+	// t is the actual truncation offset. It can be below c.T if the destination has lost the tail of its log (H5).
+	t := n.Open().VStart
 	if t < c.VEnd && c.T >= c.VEnd {
 		// The truncation has hidden visible records after all, so consumers must validate their positions (M2).
 		n.Bump++
@@ -124,8 +133,8 @@ func (b Book) Empty(start int64, c CutTo, lineage string) (Book, error) {
 	return b, nil
 }
 
-// Instance describes how far one Lockstep process has acknowledged the state changes of a partition. [Awaited] uses it to decide whether
-// the instance that mirrors the partition must wait for that process.
+// Instance describes one Lockstep process, and the latest change of a partition's state that it has acknowledged. Some steps, such as a
+// failback's truncation, must wait until all processes have seen the partition's new state. [Awaited] finds the processes that have not.
 type Instance struct {
 	ID string
 	// Taken is the number of the partition's latest state change that the instance has acknowledged. An instance acknowledges a change only
@@ -136,11 +145,12 @@ type Instance struct {
 	LeaseOver bool
 }
 
-// Awaited returns the ids of the instances that have not yet acknowledged a partition's state change. need is the number of that change.
-// Instances whose lease has expired are omitted, unless includeExpired is set.
+// Awaited returns the ids of the instances that have not yet acknowledged a change of a partition's state. The changes are numbered, and
+// need is the number to wait for. An instance that has not renewed its lease in the ledger serves no clients, so it is omitted unless
+// includeExpired is set.
 //
-// The caller sets includeExpired if the mirror supports unclean leader elections. LOG_ALIGNMENT and ULE_RECOVERY may then end only when
-// every registered instance has read the truncation.
+// The caller sets includeExpired if the mirror supports unclean leader elections. LOG_ALIGNMENT and ULE_RECOVERY, which truncate the log,
+// may then end only when every registered instance has seen that truncation.
 func Awaited(all []Instance, need int64, includeExpired bool) []string {
 	var ids []string
 	for _, i := range all {
@@ -169,8 +179,10 @@ func NewChainWalk(start, end int64) *ChainWalk {
 // Read returns the offset at which to read the next batch.
 func (w *ChainWalk) Read() int64 { return w.at }
 
-// Batch adds the epoch of the first batch at or after Read, which is -1 if there is no such batch. It returns the epoch for the next
-// OffsetForLeaderEpoch request. An epoch begins where the previous epoch ends, even if the cleaner has removed the records at that offset.
+// Batch adds one leader epoch to the history. The caller has read the log at the offset from [ChainWalk.Read], and passes the epoch of the
+// first batch, or -1 if it found no batch. Batch returns the epoch to send in the next OffsetForLeaderEpoch request.
+//
+// In the history, the epoch begins where the previous epoch ends, even if the cleaner has removed the records at that offset.
 func (w *ChainWalk) Batch(epoch int32) int32 {
 	if epoch < 0 {
 		w.done = true
@@ -182,7 +194,7 @@ func (w *ChainWalk) Batch(epoch int32) int32 {
 	return epoch
 }
 
-// Answer advances the walk to end, the offset that OffsetForLeaderEpoch returned for the epoch from Batch.
+// Answer takes the end offset from the OffsetForLeaderEpoch response. The search for the next leader epoch continues at that offset.
 func (w *ChainWalk) Answer(end int64) {
 	if end <= w.at || end >= w.end {
 		w.done = true
@@ -191,7 +203,8 @@ func (w *ChainWalk) Answer(end int64) {
 	w.at = end
 }
 
-// Leads adds the leader's current epoch. If that epoch has no batch yet, it begins at the log end. Call Leads once Done returns true.
+// Leads adds the current leader's epoch to the discovered history. If that epoch has no batch yet, it begins at the log end. Call Leads
+// once Done returns true.
 func (w *ChainWalk) Leads(epoch int32) {
 	if epoch > w.c.Newest() {
 		w.c = w.c.Assign(epoch, w.end)

@@ -15,8 +15,9 @@ const MaxSpans = 10_000
 //
 // A Log is an immutable snapshot, so methods that change something return a new *Log.
 //
-// Each mirrored batch's header has the size of the hole before the batch. For a span's first batch, the hole begins at the span's VStart.
-// For any other batch, it begins at the [Batch.ChainEnd] of the previous visible batch.
+// So that readers can tell a hole from a lost batch, the mirror stores in each batch's header how many unused offsets precede the batch.
+// For the first batch of a range, they are counted from the range's start. For any other batch, they are counted from the end of the
+// previous visible batch ([Batch.ChainEnd]).
 type Log struct {
 	Spans []Span `json:"spans"`
 	Chain Chain  `json:"chain"`
@@ -34,8 +35,10 @@ type Log struct {
 }
 
 // Validate checks the invariants of a Log, and returns an error for the first one that is broken:
-//   - The log's ranges (spans) rise strictly in VStart and PStart, with the one exception that [Span] describes. Their PEpoch never falls.
-//   - No two mirrored spans have the same generation number.
+//   - Each range of the log ([Span]) starts above the previous range, both in clients' offsets and in the broker's. Only an empty first
+//     range may start at the same offset of the broker as the second.
+//   - The broker's leader epoch never falls from one range to the next.
+//   - No two mirrored ranges put the same generation number into their batches' headers.
 //   - The leader epoch history rises strictly, and MaxEpoch is at least its newest epoch.
 func (l *Log) Validate() error {
 	if len(l.Spans) > MaxSpans {
@@ -129,7 +132,7 @@ func (l *Log) SpanAtP(p int64) int {
 	return lo - 1
 }
 
-// SpanAtV returns the index of the last span with VStart <= v, or -1.
+// SpanAtV returns the index of the log's last range that starts at or below v, or -1 if there is none. v is an offset as clients see it.
 func (l *Log) SpanAtV(v int64) int {
 	return sort.Search(len(l.Spans), func(i int) bool { return l.Spans[i].VStart > v }) - 1
 }
@@ -156,8 +159,8 @@ func (l *Log) EndOffsetFor(e int32, position int64) (int32, int64) {
 	return l.Chain.endOffsetFrom(e, l.Start, position)
 }
 
-// EndOffsetFrom is like EndOffsetFor, but for a caller that knows the log start that clients see. That start is l.Start or the first
-// visible offset, whichever is higher (F12).
+// EndOffsetFrom computes the response to OffsetForLeaderEpoch for epoch e, as [Log.EndOffsetFor] does. In addition to the history below
+// l.Start, it ignores the history below start. The caller passes the log start that clients see, which can be higher than l.Start (F12).
 func (l *Log) EndOffsetFrom(e int32, start, position int64) (int32, int64) {
 	return l.Chain.endOffsetFrom(e, max(start, l.Start), position)
 }
@@ -176,16 +179,18 @@ func (c Chain) endOffsetFrom(e int32, start, end int64) (int32, int64) {
 	return c.EndOffsetFor(e, end)
 }
 
-// EpochAhead reports whether epoch e is missing from l but may be in a newer ledger entry. shown is the current leader epoch that clients
-// see. A client that sends such an epoch must get the retriable UNKNOWN_LEADER_EPOCH, because the response (-1, -1) would make it reset its
-// position (H12). EpochAhead returns false for missing epochs up to MaxEpoch, because they have been truncated.
+// EpochAhead reports whether a client's leader epoch e may be missing from l only because l is outdated. shown is the current leader epoch
+// that clients see. If so, the client must get the retriable error UNKNOWN_LEADER_EPOCH. Responding with the undefined epoch and end offset
+// (-1, -1) would make the client reset its position (H12).
+//
+// If a missing epoch is at most l.MaxEpoch, a truncation has removed it, and EpochAhead returns false.
 func (l *Log) EpochAhead(e, shown int32) bool {
 	return e > l.MaxEpoch && e > l.Chain.Newest() && e <= shown
 }
 
-// Joined returns the full leader epoch history. If clients wrote the end of the log, that is l.Chain followed by the epochs of their
-// writes. Otherwise it is l.Chain alone. broker is the history in the broker's own offsets and epochs, which Joined translates to those
-// that clients see.
+// Joined returns the log's full leader epoch history, as clients see it. The stored history, l.Chain, ends at the last failover. So if
+// clients wrote the end of the log, Joined appends the epochs of their writes. It takes these epochs from the parameter broker, which holds
+// the broker's own history, and translates their numbers and offsets.
 func (l *Log) Joined(broker Chain) Chain {
 	s := l.Open()
 	if s == nil || s.Kind != Native {
@@ -195,7 +200,9 @@ func (l *Log) Joined(broker Chain) Chain {
 	out := l.Chain
 	least := l.NativeEpoch()
 	first := broker.At(s.PStart)
-	stale := first >= s.PEpoch && first < least // the span begins with hidden batches from an outdated replica
+	// stale says that the range for clients' writes begins with batches that are older than the failover. They come from an outdated
+	// replica that has won an unclean election. They are hidden, so their epochs are left out.
+	stale := first >= s.PEpoch && first < least
 	if first >= 0 && !stale {
 		out = out.Assign(first+s.Bump, s.VStart)
 	}

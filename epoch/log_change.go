@@ -2,7 +2,7 @@ package epoch
 
 import "fmt"
 
-// clone copies l with the given number of its spans, and leaves room for one more.
+// clone returns a copy of l in which l.Spans is cut to the given length, with capacity for one more element.
 func (l *Log) clone(spans int) *Log {
 	n := *l
 	n.Spans = make([]Span, spans, spans+1)
@@ -10,14 +10,16 @@ func (l *Log) clone(spans int) *Log {
 	return &n
 }
 
-// Cut truncates the log to the clients' offset t, by opening a new mirrored range (span) with the number gen. The span begins at the
-// broker's log end pEnd, under the destination's leader epoch pe. The caller rounds t down to a batch's base offset. Cut deletes nothing,
-// but the batches at and above t are hidden once the result is in the ledger.
+// Cut truncates the log to t, an offset as clients see it. The caller rounds t down to a batch's base offset. Cut deletes nothing, but the
+// batches at and above t are hidden once the result is in the ledger. Cut doesn't change the log start or the leader epoch that clients
+// see. If consumers may have read the truncated records, use [Log.CutLive], which raises that epoch.
 //
-// Cut removes the spans that start at or above t. It also removes the spans that start at or after pEnd, which exist if the destination has
-// lost the log's tail. The new span starts no higher than any removed span (H5). So the caller must continue at the result's Open().VStart,
-// which may lie below t. The leader epoch history is truncated to that offset too, while MaxEpoch, Start and Bump stay. Use CutLive to
-// truncate visible records.
+// Cut works by opening a new mirrored range of the log ([Span]). The range begins at the broker's log end pEnd, under the destination's
+// leader epoch pe. Its batches will have the generation number gen in their headers.
+//
+// Cut removes the ranges that start at or above t. It also removes those that start at or after pEnd, which exist if the destination has
+// lost the log's tail. The new range starts no higher than any removed range (H5). So the caller must continue at the result's
+// Open().VStart, which may lie below t. The leader epoch history is truncated to that offset too, but MaxEpoch stays.
 //
 // An error names the invariant that the change would break, and l stays valid.
 func (l *Log) Cut(t, pEnd int64, pe int32, gen int16) (*Log, error) {
@@ -36,11 +38,12 @@ func (l *Log) CutLive(t, pEnd int64, pe int32, gen int16) (*Log, error) {
 }
 
 // OpenNative opens the range of the log (span) that clients write to after a failover. For clients, the span begins at t, the first offset
-// that was not mirrored. In the broker's log it begins at pEnd, the end of the batch that the failover has appended.
+// that was not mirrored. In the broker's log, it begins at pEnd. If the failover has appended a hidden batch ([Opening]), pEnd is the end
+// of that batch.
 //
-// Bump is the number that the proxy adds to the broker's leader epoch. OpenNative raises Bump by at least step, and far enough that clients
-// see a leader epoch above MaxEpoch. So no epoch is ever used for two different records at one offset (F2, M1). The span keeps that Bump
-// for good.
+// OpenNative also raises the leader epoch that clients see, by at least step and above every epoch that the log has ever had. So clients'
+// new records never get the epoch of records that were at the same offsets before (F2, M1). The span stores for good how much the proxy
+// adds to the broker's epochs (Span.Bump).
 func (l *Log) OpenNative(t, pEnd int64, pe, step int32) (*Log, error) {
 	if step < 0 {
 		return nil, fmt.Errorf("epoch: bump step %d is negative", step)
@@ -101,10 +104,11 @@ func (l *Log) openSpan(t, pEnd int64, s Span) (*Log, error) {
 }
 
 // Restart returns an empty log that begins at the source's log start. It is used when a partition is mirrored for the first time, and when
-// the source's log start has passed the mirror's position (F12). It drops all spans and the leader epoch history, so the next Fetch sends
-// no last fetched epoch. If l had spans, the leader epoch that clients see rises.
+// the source's log start has passed the mirror's position (F12). It hides all existing records and drops the leader epoch history, so the
+// next Fetch sends no last fetched epoch. Unless the log is new, the leader epoch that clients see rises, as after any truncation of
+// visible records.
 func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
-	// Cut validates the generation number and the broker's epoch.
+	// Cut is called for its checks: gen must be unused, and pe must not be lower than before.
 	n, err := l.Cut(0, pEnd, pe, gen)
 	if err != nil {
 		return nil, err
@@ -121,9 +125,9 @@ func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return n, nil
 }
 
-// WithLiveEnd is called after a truncation has ended a range of the log (span). It stores p as the broker's offset at which that span's
-// visible batches end, so that readers can skip the hidden rest (M7). WithLiveEnd clamps p to the span's bounds. It does nothing if the log
-// has fewer than two spans.
+// WithLiveEnd stores where the visible batches end in the log's second newest range ([Span]), so that readers can skip the hidden rest
+// (M7). Call it after a truncation, which has ended that range and opened the newest. p is an offset of the broker, and is clamped to the
+// range's bounds. If the log has no second newest range, WithLiveEnd does nothing.
 func (l *Log) WithLiveEnd(p int64) *Log {
 	i := len(l.Spans) - 2
 	if i < 0 {
@@ -134,11 +138,12 @@ func (l *Log) WithLiveEnd(p int64) *Log {
 	return n
 }
 
-// WithEpoch adds the leader epoch e of the source batch at offset start to the log's epoch history. The caller also passes the control
-// batches that it doesn't copy. If nothing changes, WithEpoch returns l itself, and only then may the caller skip the ledger write.
+// WithEpoch adds an entry to the log's leader epoch history: the source's batch at offset start has the epoch e. Call it for control
+// batches too, although they are not copied. If nothing changes, WithEpoch returns l itself, and only then may the caller skip the ledger
+// write.
 //
-// WithEpoch first drops the entries from start on, because an instance that takes over at a lower position adds the same batches again.
-// Chain.Assign alone would mistake the older epoch of these batches for a divergence, and drop earlier entries.
+// WithEpoch first drops the history from start on. The history may already extend beyond start, if another instance had fetched further
+// before this one took the partition over. [Chain.Assign] would then mistake the older epoch e for a divergence, and drop earlier entries.
 func (l *Log) WithEpoch(e int32, start int64) *Log {
 	c := l.Chain.Truncate(start).Assign(e, start)
 	// All entries of c except the newest come from l.Chain, so it is enough to compare the lengths and the newest entry.
@@ -165,7 +170,8 @@ func (l *Log) AdvanceStart(n int64) *Log {
 	return &c
 }
 
-// DropBelow drops the log's ranges that lie wholly below the broker's log start pStart. The newest range always stays.
+// DropBelow shortens l.Spans after retention has deleted records. It drops the entries that describe only offsets below pStart, the
+// broker's log start. The newest entry always stays.
 func (l *Log) DropBelow(pStart int64) *Log {
 	i := 0
 	for i+1 < len(l.Spans) && l.Spans[i+1].PStart <= pStart {
@@ -179,9 +185,11 @@ func (l *Log) DropBelow(pStart int64) *Log {
 	return &n
 }
 
-// NextGeneration returns the next free generation, or an error if none is free. A generation is the number of a mirrored range of the log
-// ([Span]), and wraps at MaxGeneration. A number is free if no span has it and the function used returns false for it. used reports whether
-// batches with that number may remain in the log or may still arrive. used may be nil.
+// NextGeneration returns the next free generation, or an error if none is free. A generation is a number that identifies a mirrored range
+// of the log ([Span]). The numbers wrap around at MaxGeneration.
+//
+// NextGeneration skips the numbers of existing ranges. It also skips a number n if used(n) is true, which means that batches with that
+// number may remain in the log or may still arrive. The callback may be nil.
 func (l *Log) NextGeneration(used func(int16) bool) (int16, error) {
 	taken := make(map[int16]bool, len(l.Spans))
 	last := l.LastGen

@@ -6,7 +6,7 @@ import (
 )
 
 // End describes the end of a partition's log at a failover, both in the broker's offsets and in those that clients see. [Log.OpenAtEnd]
-// begins the range for clients' writes exactly at this place, so the failover doesn't have to append a batch of its own.
+// makes clients' writes begin exactly at this place.
 type End struct {
 	V int64 // the offset, as clients see it, at which their writes will begin
 	// P is the broker's offset at which clients' writes will begin. It is the end of a batch, and is not above the last stable offset, so
@@ -19,12 +19,12 @@ type End struct {
 	Compacted bool
 }
 
-// OpenAtEnd opens the range of the log (span) that clients write to after a failover. Unlike OpenNative, it is for a failover that appends
-// no batch of its own, and so shifts no offset.
+// OpenAtEnd opens the range of the log (span) that clients write to after a failover. The span begins directly at the log's end, e.
+// (OpenNative is for a failover that first appends a hidden batch, which shifts the broker's offsets.)
 //
-// The new span's PEpoch is the epoch of the batch just before the span. Two Kafka logs with the same epoch at one offset are equal up to
-// that offset. So NativeLost can later use PEpoch to detect a loss below the span (H4). The epoch history gets the current leader's epoch,
-// because no client's batch can have an older one.
+// The span stores the broker's leader epoch of the batch just before it. [Log.NativeLost] later checks that the broker still has this epoch
+// at that offset, which proves that no earlier record was lost (H4). The log's epoch history gets the current leader's epoch, because no
+// client's batch can have an older one.
 func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 	lastEpoch := e.Last
 	switch {
@@ -55,8 +55,8 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 	}
 	n.Bump = bump
 	if len(n.Spans) == 1 && len(l.Spans) > 0 && n.Open().VStart > max(l.Spans[0].VStart, l.Start) {
-		// The log has no record, but its start offset must not rise, or consumers that wait at that offset would be reset. So an empty
-		// first span preserves the start offset.
+		// Only the new span is left, and it begins above the old log start. The log start that clients see would rise with it, and
+		// consumers that wait at the old start would be reset. So put an empty span in front, which keeps the old start.
 		leading, err := l.emptySpan(0, min(l.Spans[0].PStart, e.P), lastEpoch)
 		if err != nil {
 			return nil, err
@@ -74,36 +74,40 @@ func (l *Log) OpenAtEnd(e End, step int32) (*Log, error) {
 			// The span has visible batches, and their end is not stored yet.
 			n = n.WithLiveEnd(e.LivePEnd)
 		case s.PEnd > max(e.LivePEnd, s.PStart):
-			// A truncation has hidden the span's last batches, and PEnd still lies above them. For now, the next span's start offset
-			// (VStart) hides these batches. But a detach may raise that offset, so PEnd must be lowered to keep them hidden.
+			// A truncation has hidden the span's last batches, but PEnd still includes these batches. For now they stay hidden, because
+			// their offsets are at or above the first offset of the next span. A detach may raise that first offset to match the broker's.
+			// So lower PEnd, to keep the batches hidden in that case too.
 			n = n.WithLiveEnd(e.LivePEnd)
 		}
 	}
-	// Earlier releases appended a hidden batch at each failover. Unmarked is set only if these releases would misread a span that has no
-	// such batch before it.
+	// Earlier releases of Lockstep appended a hidden batch at each failover, and expect one before this span. Unmarked says that there is
+	// none. It is set only where that expectation would make these releases misread the log.
 	n.Open().Unmarked = n.misleadsEarlierReleases(closed, e)
 	return n.WithEpoch(e.Leader+bump, n.Open().VStart), nil
 }
 
-// misleadsEarlierReleases reports whether earlier releases of Lockstep would misread the range for clients' writes that begins at e. These
-// releases expect a hidden batch before such a range. closed is the index of the previous range in l.Spans, or negative if there is none.
+// misleadsEarlierReleases reports whether earlier releases of Lockstep would misread the log after a failover at e. These releases appended
+// a hidden batch at each failover, and expect to find one before clients' writes. closed is the index in l.Spans of the range that the
+// failover has ended, or negative if there is none.
 func (l *Log) misleadsEarlierReleases(closed int, e End) bool {
 	switch {
 	case e.Compacted:
-		return true // If the cleaner removes the batch before the span, earlier releases would mistake that for a loss (H4).
+		// The cleaner may remove the last batch before clients' writes, and earlier releases would mistake that for a loss of records (H4).
+		return true
 	case closed < 0:
 		return false
 	case l.Spans[closed].PStart == e.P:
 		// The previous span has no batch, and earlier releases reject two spans that begin at the same offset of the broker.
 		return true
 	}
-	// If exactly one hidden record lies before the span, earlier releases would mistake it for the batch that they append themselves. They
-	// would then not notice that compaction can keep this record in place of a visible one (M17).
+	// Earlier releases appended one harmless hidden record at each failover. If exactly one hidden record precedes clients' writes, they
+	// would mistake it for that harmless record. But this record may have the same key as a visible one, which the cleaner would then
+	// remove (M17).
 	return l.packedEnd(closed) == e.P-1 && e.P > 0
 }
 
-// spansBelow returns l with only the ranges (spans) that can stay when a failover opens a new span at e. t is the offset at which the new
-// span starts for clients.
+// spansBelow prepares l for a failover at the log end e. It returns l without its last ranges ([Span]) if they have no batch in the
+// broker's log. t is the offset, as clients see it, at which their writes will begin.
 func (l *Log) spansBelow(e End, lastEpoch int32) (_ *Log, t int64, _ error) {
 	// The spans from this index on have no batch in the log, either because none was written or because the destination has lost them.
 	empty := slices.IndexFunc(l.Spans, func(s Span) bool { return s.PStart >= e.P || s.PEpoch > lastEpoch })
@@ -112,14 +116,17 @@ func (l *Log) spansBelow(e End, lastEpoch int32) (_ *Log, t int64, _ error) {
 	}
 	t = e.V
 	if lost := slices.IndexFunc(l.Spans, func(s Span) bool { return s.PStart > e.P }); lost >= 0 {
-		t = min(t, l.Spans[lost].VStart) // a new span must not begin above a span that it replaces (H5)
+		// The destination has lost this span. For clients, the new span must not begin above it, or records that it had truncated would
+		// become visible again (H5).
+		t = min(t, l.Spans[lost].VStart)
 	}
 	if empty == 0 || t <= l.Spans[empty].VStart {
 		return l.clone(empty), t, nil
 	}
-	// The mirror has skipped transaction markers of the source, so t lies above the start of an empty span. That empty span is dropped, but
-	// its start offset may be all that keeps truncated batches hidden. So a new span without visible batches must cover the truncated
-	// batches.
+	// The first empty span will be dropped, and clients' writes begin at t, above that span's start. (The offsets in between were
+	// transaction markers on the source, which aren't copied.) A span's start hides all earlier batches that reach beyond it, so dropping
+	// the span could make truncated batches visible again. To keep them hidden, insert a span without visible batches where the visible
+	// batches end.
 	visibleEnd := e.LivePEnd
 	if s := &l.Spans[empty-1]; s.Kind == Native {
 		visibleEnd = min(visibleEnd, l.packedEnd(empty-1))
@@ -143,14 +150,16 @@ func (l *Log) spansBelow(e End, lastEpoch int32) (_ *Log, t int64, _ error) {
 	return n, t, err
 }
 
-// emptySpan returns a range of the log without visible batches, to replace l.Spans[i]. The range begins and ends at the broker's offset p.
+// emptySpan returns a [Span] that shows no batch, to replace l.Spans[i]. The new span begins and ends at the broker's offset p, under the
+// broker's leader epoch pe.
 func (l *Log) emptySpan(i int, p int64, pe int32) (Span, error) {
 	gen, err := l.NextGeneration(nil)
 	return Span{Kind: Mirrored, Gen: gen, VStart: l.Spans[i].VStart, PStart: p, PEpoch: pe, PEnd: p}, err
 }
 
-// packedEnd returns the broker's offset at which the visible batches of the range l.Spans[i] end, assuming that no hidden batches lie
-// between them. It returns -1 if that offset is unknown. The range must not be the newest.
+// packedEnd computes where the visible batches of the range l.Spans[i] end in the broker's log. The computation assumes that no hidden
+// batch lies between visible ones. It returns -1 if the end is unknown. i must not be the last index, because the computation needs the
+// start of the next range.
 func (l *Log) packedEnd(i int) int64 {
 	s := &l.Spans[i]
 	end := s.PStart + l.Spans[i+1].VStart - s.VStart // exact for a span that clients wrote
@@ -160,8 +169,10 @@ func (l *Log) packedEnd(i int) int64 {
 	return end
 }
 
-// DeadAfter reports whether hidden records may follow the visible records of the range l.Spans[i], which must not be the newest. It ignores
-// the record that earlier releases appended at a failover. That record has a unique key, so compaction can't keep it in place of another.
+// DeadAfter reports whether hidden records may follow the visible records in l.Spans[i]. In a compacted topic, the cleaner could keep such
+// records in place of visible ones with the same keys. i must not be the last index.
+//
+// Earlier releases of Lockstep appended one hidden record at each failover. DeadAfter ignores that record, because its key is unique.
 func (l *Log) DeadAfter(i int) bool {
 	end := l.packedEnd(i)
 	next := &l.Spans[i+1]
@@ -171,9 +182,11 @@ func (l *Log) DeadAfter(i int) bool {
 	return end < 0 || end < next.PStart
 }
 
-// NativeEpoch returns the lowest leader epoch of the broker that a client's batch can have since the last failover. Usually that is the
-// PEpoch of the log's newest range. It is higher if the destination had an election between its last batch and the failover. Batches with
-// an epoch in between come from an outdated replica, and are hidden.
+// NativeEpoch returns the broker's leader epoch at the last failover. No batch that a client has written since can have a lower epoch. A
+// batch with a lower epoch among these writes comes from an outdated replica, and is hidden.
+//
+// Usually the result equals l.Open().PEpoch, the epoch of the last batch before the failover. It is higher if the destination had an
+// election between that batch and the failover.
 func (l *Log) NativeEpoch() int32 {
 	s := l.Open()
 	if n := len(l.Chain); n > 0 && s.Bump > 0 && l.Chain[n-1].Start <= s.VStart {

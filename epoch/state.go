@@ -70,8 +70,8 @@ func Allowed(from, to State) bool {
 	return false // nothing leads to UNKNOWN
 }
 
-// AllowedBack is like Allowed, but also lets a retry or `recover` return from FAILED to previous, the state that the partition had just
-// before. A return to an earlier state is not allowed, because a second LOG_ALIGNMENT could truncate mirrored records (F13).
+// AllowedBack is like Allowed, but also lets a retry or `recover` leave FAILED. The partition may return to previous, the state in which it
+// failed. It may not go back further than that, because a second LOG_ALIGNMENT could truncate mirrored records (F13).
 func AllowedBack(from, previous, to State) bool {
 	retry := from == StateFailed && to == previous
 	if retry && previous.Valid() && previous != StateStopped {

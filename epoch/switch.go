@@ -44,16 +44,19 @@ type Switch struct {
 	Lost    bool       `json:"lost,omitempty"` // the switch expects no response from the source (--lost)
 	// Raise is added to the source's leader epochs, for clients that have seen the destination's higher ones (W11).
 	Raise int32 `json:"raise,omitempty"`
-	// Keep is a value of Seq. If a switch failed a partition over while Seq was at most Keep, the partition may have diverged records. Only
-	// an operator may fail such a partition back.
+	// Keep protects diverged records from an automatic failback. When the clients leave this cluster before all its records are copied,
+	// Keep is set to the current Seq. A partition that a switch failed over at that Seq or earlier may then be failed back only by an
+	// operator.
 	Keep int64 `json:"keep,omitempty"`
-	// Leader is the id of the source cluster if the Lockstep at the source decides about the switch. LeaderSeq is the Seq in that
-	// Lockstep's ledger.
+	// Leader is set if each cluster has its own Lockstep installation, and the installation at the source decides about the switch. It is
+	// then the source's cluster id, and LeaderSeq is the Seq in the source's ledger. Otherwise Leader is empty.
 	Leader    string `json:"leader,omitempty"`
 	LeaderSeq int64  `json:"leaderSeq,omitempty"`
-	// Claim and Unfenced are set only in an installation at two sites. Claim is the Seq at which the other cluster was last declared lost
-	// in this ledger. Unfenced says that the clients have left this cluster without the state FENCED, in which their requests would have
-	// waited. Nothing is then truncated until an operator requests it.
+	// Claim and Unfenced are set only in an installation at two sites. Claim is the Seq of the last switch in which an operator declared
+	// the other cluster lost (--lost).
+	//
+	// Unfenced says that the clients have left this cluster without their requests having waited in the state FENCED. This cluster may then
+	// have diverged records, so no failback truncates its logs until an operator requests that.
 	Claim    int64 `json:"claim,omitempty"`
 	Unfenced bool  `json:"unfenced,omitempty"`
 }
@@ -94,8 +97,8 @@ func (s Switch) Next() Switch {
 	return s
 }
 
-// GiveUp returns the state in which the switch is abandoned and the clients stay on their cluster. Any instance may write that state,
-// unless Leader is set.
+// GiveUp returns the state in which the switch is abandoned and the clients stay on their cluster. Any instance may write that state. The
+// exception is a switch about which the source's Lockstep installation decides (s.Leader is set).
 func (s Switch) GiveUp() Switch {
 	s.Seq++
 	s.Step = SwitchSettled
@@ -103,8 +106,9 @@ func (s Switch) GiveUp() Switch {
 	return s
 }
 
-// SourceLost returns the state that begins a switch without the source. It replaces any switch that is under way, and clears Leader. If the
-// clients use the destination already, no switch is under way in the result.
+// SourceLost returns the state after an operator has declared the source lost. Any switch that is under way is abandoned, and the source's
+// Lockstep installation no longer decides about switches (Leader is cleared). If the clients use the source, the result begins a new switch
+// to the destination. If they use the destination already, they stay there.
 func (s Switch) SourceLost() Switch {
 	s = s.GiveUp()
 	s.Attempt++
@@ -117,16 +121,17 @@ func (s Switch) SourceLost() Switch {
 	return s
 }
 
-// Follow adopts the switch state of the Lockstep in front of the source, whose mirror runs in the opposite direction. That Lockstep is
-// called the leader while it decides about the switch, and leader is its cluster's id. theirs is the leader's state, in which source and
-// destination are reversed.
+// Follow returns s updated to match theirs, the switch state of a second Lockstep installation. That installation runs at the source and
+// decides about the switch. It mirrors in the opposite direction, so source and destination are reversed in theirs. The parameter leader is
+// the id of that installation's cluster.
 //
-// Follow returns false if theirs is not newer than the last adopted state. It also returns false for a new leader that disagrees with s
-// about which cluster the clients use.
+// Follow returns false if theirs is not newer than the state that s last adopted. It also returns false if s doesn't follow that
+// installation yet, and the two states disagree about which cluster the clients use.
 func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	side := theirs.Side.Other()
 
-	// A new leader is accepted only when it begins a switch, and only if s has neither a switch under way nor a leader.
+	// s may begin to follow another Lockstep installation only at the start of that installation's switch. s must not follow any
+	// installation yet, and must have no switch of its own under way.
 	canAcceptLeader := s.Leader == "" && s.Settled() && theirs.Step == SwitchArmed
 	// Both states must agree on which cluster the clients use, unless no local state was ever stored.
 	agrees := s.Seq == 0 || s.Side == side
@@ -136,7 +141,9 @@ func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	}
 
 	if s.Side == SideDestination && side == SideSource && s.Step != SwitchHeld {
-		s.Keep = s.Seq // The clients have left the destination without the state HELD, so the destination may have diverged records.
+		// The clients have left the destination before all its records were copied (HELD), so it may have diverged records. Keep prevents
+		// an automatic failback from truncating them.
+		s.Keep = s.Seq
 	}
 	s.Seq++
 	s.Attempt = theirs.Attempt
@@ -148,14 +155,16 @@ func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 }
 
 // Passes reports whether an instance's fronts may forward requests to the cluster s.Side. The instance must have registered in the ledger,
-// so that switches wait for it. leased says that the instance has read the ledger recently.
+// so that switches wait for it. The parameter leased is true if the instance has read the ledger recently.
 //
-// While no switch is under way, leased doesn't matter, because no switch can proceed without this instance's acknowledgement. In ARMED,
-// leased is required, because the switch may meanwhile have reached FENCED, in which requests must wait.
+// If s shows no switch under way, leased doesn't matter: no switch can get beyond ARMED until this instance has acknowledged that state. If
+// s is ARMED, the instance may have acknowledged it, and the switch may since have reached FENCED, in which requests must wait. So leased
+// is then required.
 func (s Switch) Passes(leased bool) bool { return s.Settled() || (s.Step == SwitchArmed && leased) }
 
-// Writable reports whether clients may write to a STOPPED partition. failoverSeq is the Seq at which a switch failed the partition over, or
-// 0 if an operator did. With failoverSeq, the result is right even if s is older than the partition's state.
+// Writable reports whether clients may write to a STOPPED partition. If a switch caused the partition's failover, failoverSeq is the
+// sequence number (Seq) that the switch state had at that time. If an operator caused it, failoverSeq is 0. Writable compares failoverSeq
+// with s.Seq, so the result is right even if s is older than the failover.
 func (s Switch) Writable(failoverSeq int64) bool {
 	switch {
 	case s.Step >= SwitchFenced:
@@ -167,13 +176,15 @@ func (s Switch) Writable(failoverSeq int64) bool {
 	return s.Side == SideDestination && s.Seq >= failoverSeq
 }
 
-// Restarts reports whether a STOPPED partition is to be failed back automatically, because its clients use the source. failoverSeq is the
-// Seq at which a switch failed the partition over, or 0 if an operator did.
+// Restarts reports whether a STOPPED partition is to be failed back automatically, because its clients use the source. If a switch caused
+// the partition's failover, failoverSeq is the sequence number (Seq) that the switch state had at that time. If an operator caused it,
+// failoverSeq is 0.
 func (s Switch) Restarts(failoverSeq int64) bool {
 	if !s.Settled() || s.Side != SideSource {
 		return false // The clients use the destination, or a switch is under way.
 	}
-	// A partition whose failoverSeq is at most Keep may have records that the source doesn't have. A failback would truncate these records,
-	// so only an operator may request it. A failoverSeq above Seq comes from a switch that is newer than s.
+	// s.Keep is the Seq at which the clients last left this cluster before all its records were copied. A partition that was failed over by
+	// then may have diverged records. A failback would truncate them, so only an operator may request it. A failoverSeq above s.Seq means
+	// that s is outdated.
 	return s.Keep < failoverSeq && failoverSeq <= s.Seq
 }

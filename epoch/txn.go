@@ -11,8 +11,8 @@ type Txn struct {
 // mirrored offset, so that a failback can truncate the transactions on which the two clusters differ. An Unsettled must not be changed once
 // a [Pair] points to it.
 type Unsettled struct {
-	// LeftOut lists the transactions that were open at the failover, oldest first. The copy doesn't have their records, and the source may
-	// have committed them since.
+	// LeftOut lists the transactions that were open at the failover, oldest first. The mirror copies only committed records, so it left
+	// their records out, even those below the last mirrored offset. The source may have committed them since.
 	LeftOut []Txn `json:"left,omitempty"`
 	// Part says that the copy may have only part of a transaction, which continues beyond the last mirrored offset.
 	Part bool `json:"part,omitempty"`
@@ -25,8 +25,8 @@ func newUnsettled(leftOut []Txn, part bool) *Unsettled {
 	return &Unsettled{LeftOut: leftOut, Part: part}
 }
 
-// LeftOut returns the transactions that began below p.LMO but were not copied, because they were open at the failover. The oldest comes
-// first.
+// LeftOut returns the transactions that were not copied because they were open at the failover, oldest first. It includes only those that
+// began below p.LMO, the offset at which the copy ends.
 func (p Pair) LeftOut() []Txn {
 	if p.Unsettled == nil {
 		return nil
@@ -46,19 +46,22 @@ func (p Pair) Part() bool { return p.Unsettled != nil && p.Unsettled.Part }
 func (a *Alignment) agreedOffset(pair Pair, holder PairHolder, same int64) (int64, AlignStep) {
 	t := min(same, a.Local.LSO)
 	leftOut := pair.LeftOut()
-	// An unclean election may have removed transaction markers from the local log, after the other cluster had mirrored these transactions
-	// as ended.
+	// spanning says that even a transaction that was mirrored may have ended differently on the two clusters. Either the copy ended in the
+	// middle of a transaction, or this cluster has since lost mirrored offsets in an unclean election. The lost offsets may have included
+	// transaction markers.
 	spanning := same < pair.LMO || pair.Part()
 	switch {
 	case holder != HeldBySource || !a.Transactions:
-		// The failover did not copy the transactions that were still open. Their outcome can't be looked up: either it is in the source's
-		// log, or the caller doesn't support the look-up. So assume that each of them has committed.
+		// The transactions in leftOut were open at the last failover, so only one cluster has their records. The outcome of a transaction
+		// can be looked up only in the local log, and only if the caller supports that. That is not possible here, so assume the worst:
+		// they have all committed, and the logs differ from the first one on.
 		if len(leftOut) > 0 {
 			t = min(t, leftOut[0].First)
 		}
 	case len(leftOut) > 0 && t < same && !a.Aborted:
-		// A transaction is open in the local log, which lowers the truncation offset. The other cluster may not have copied that
-		// transaction before its failover. In that case, aborting the transaction makes both logs agree.
+		// A transaction is still open on this cluster, and would force the truncation down to its first offset. It may be one of those in
+		// leftOut, which the other cluster never got. If such a transaction is aborted, neither cluster shows its records, and it needs no
+		// truncation.
 		return 0, AlignStep{Do: AlignAbort, Pair: pair}
 	case a.Agreed != nil:
 		t = min(t, *a.Agreed)

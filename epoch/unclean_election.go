@@ -16,9 +16,11 @@ const (
 	TruncAskEnd                         // send the source OffsetForLeaderEpoch for Epoch, and call Diverging
 	TruncAskLSO                         // send the source ListOffsets(latest, read_committed) until it responds, and call Stable
 	TruncAskEnds                        // query the source for its log start and end, and call Ranged
-	// truncate to T with CutTo.MoveStart set, and skip ULE_RECOVERY, because no visible record is affected
+	// TruncCut means that the caller must truncate the log to TruncStep.T, and lower the log start too if it lies above that offset
+	// (CutTo.MoveStart). No visible record is affected, so the partition skips ULE_RECOVERY.
 	TruncCut
-	// truncate to T with CutTo.MoveStart set, and stay in ULE_RECOVERY until all instances have read the truncation
+	// TruncULE means that the caller must truncate as for TruncCut, but visible records are affected. So the partition stays in
+	// ULE_RECOVERY until all instances have read the truncation.
 	TruncULE
 	TruncShadow // do the same as for TruncULE, and also rebuild the compacted log (H15)
 	// retention has removed the records at the position, so call Log.Restart with T and report the gap
@@ -40,13 +42,14 @@ type TruncStep struct {
 // Truncation is the state machine that decides whether, and to which offset, a MIRRORING partition must be truncated because the source has
 // lost records, as in an unclean leader election (H17).
 //
-// Pass the source's response to Diverging, Ranged or Stable, and then do the steps that Next returns. A Truncation changes nothing itself.
-// The caller must discard it if the mirror's position changes, or if the leader epoch changes under which the source was queried.
+// The caller first passes in the response of the source that suggests a loss, for example with [Truncation.Diverging]. Then it does the
+// steps that [Truncation.Next] returns. A Truncation changes nothing itself. It becomes invalid, and must be discarded, if the mirror's
+// position or the source's leader epoch changes.
 type Truncation struct {
 	Chain    Chain // the local leader epoch history, from the log start that clients see
 	Position int64
-	// VEnd is the end of the last visible batch. RereadEnd is the position as just read from the log, which may be lower than the position
-	// in memory (F4d).
+	// VEnd is the end of the last visible batch. RereadEnd is the next source offset to copy, according to a fresh read of the
+	// destination's log. It may be lower than Position, which is the same offset as the mirror remembers it (F4d).
 	VEnd, RereadEnd int64
 	Start           int64 // the log start offset that clients see
 	Support         bool  // SettingULE is on
@@ -57,10 +60,12 @@ type Truncation struct {
 	restartAt    int64
 	queryEpoch   int32 // the epoch whose end offset is needed from the source, or -1
 	epochUnknown bool  // the source doesn't have the last mirrored epoch
-	restartEmpty bool  // epochUnknown is set, and the local log has no visible records
-	needBounds   bool  // the source's log start and end are needed
-	haveLSO      bool  // the source's last stable offset is known
-	lowLSO       bool  // the last stable offset in a Fetch response was below the position
+	// restartEmpty says that the copy must restart at the source's log start. That is done if the source doesn't have the last mirrored
+	// epoch, and the copy has no visible records to lose.
+	restartEmpty bool
+	needBounds   bool // the source's log start and end are needed
+	haveLSO      bool // the source's last stable offset is known
+	lowLSO       bool // the last stable offset in a Fetch response was below the position
 }
 
 func (x *Truncation) ensureStarted() {
@@ -72,9 +77,11 @@ func (x *Truncation) ensureStarted() {
 	}
 }
 
-// Diverging processes the DivergingEpoch of a Fetch response, or the response to OffsetForLeaderEpoch. The latter is (-1, -1) if the source
-// doesn't have the epoch. Next may then request further queries, each for the newest epoch that remains after the truncation so far. Even
-// an end that equals the local end can require a truncation, if the epoch differs (see "flip" in testdata/ule.txt).
+// Diverging takes the epoch and end offset that the source has reported, either as the DivergingEpoch of a Fetch or in response to
+// OffsetForLeaderEpoch. The latter is (-1, -1) if the source doesn't have the epoch. Diverging lowers the planned truncation offset
+// accordingly. Even an end that equals the local end can require a truncation, if the epoch differs (see "flip" in testdata/ule.txt).
+//
+// One response may not be enough. [Truncation.Next] then requests another query, for the newest local epoch below the planned offset.
 func (x *Truncation) Diverging(epoch int32, end int64) {
 	x.ensureStarted()
 	x.queryEpoch = -1
@@ -97,8 +104,8 @@ func (x *Truncation) Diverging(epoch int32, end int64) {
 	}
 }
 
-// Ask makes Next begin with OffsetForLeaderEpoch, unless the log is empty. Sources below Fetch v12 need that before the
-// first fetch and after each change of their leader epoch.
+// Ask starts the check with an OffsetForLeaderEpoch request to the source, unless the log is empty. Fetch responses below v12 don't report
+// a diverging epoch. So with such a source, call Ask before the first fetch and after each change of the source's leader epoch.
 func (x *Truncation) Ask() {
 	x.ensureStarted()
 	x.queryEpoch = x.Chain.Truncate(x.Position).Newest()
@@ -110,7 +117,8 @@ func (x *Truncation) OutOfRange() {
 	x.needBounds = true
 }
 
-// Ranged processes the source's log start and end offsets.
+// Ranged takes the source's log start and end offsets, after a step has requested them. From these it decides whether the copy must restart
+// at the source's log start, must be truncated, or needs a comparison of leader epochs.
 func (x *Truncation) Ranged(start, end int64) {
 	x.ensureStarted()
 	x.needBounds = false
@@ -129,16 +137,19 @@ func (x *Truncation) Ranged(start, end int64) {
 	}
 }
 
-// Unstable remembers that the last stable offset in a Fetch response was below the position. That proves no loss yet, because a new
-// leader's last stable offset lags along with its high watermark.
+// Unstable remembers that a Fetch response had a last stable offset below the mirror's position. The source may have lost mirrored records,
+// but a new leader's last stable offset may also just be lagging along with its high watermark. So [Truncation.Next] will request a
+// reliable value.
 func (x *Truncation) Unstable() {
 	x.ensureStarted()
 	x.lowLSO = true
 }
 
-// Stable processes the source's last stable offset, from a read_committed ListOffsets under the source's current leader epoch. Since Kafka
-// 2.2 (KIP-207), a broker responds only when its high watermark has reached the epoch's start, so the offset covers all transactions that
-// ended earlier. An offset below the position means that some of these transactions are open again on the source (H17).
+// Stable lowers the planned truncation offset to lso, the source's last stable offset. If lso is below the mirror's position, transactions
+// that are already mirrored have become open again on the source (H17).
+//
+// lso must come from a read_committed ListOffsets under the source's current leader epoch. Such a value doesn't lag after an election:
+// since Kafka 2.2 (KIP-207), a new leader responds only when its high watermark has reached the start of its epoch.
 func (x *Truncation) Stable(lso int64) {
 	x.ensureStarted()
 	x.haveLSO = true
@@ -179,7 +190,8 @@ func (x *Truncation) Next() TruncStep {
 	case t >= x.Position:
 		return TruncStep{Do: TruncGoOn}
 	case x.t >= x.VEnd, x.VEnd <= x.Start:
-		// The source has lost no visible record. If t is lower than x.t, the records in between were lost by the destination.
+		// The source has lost no visible record. The truncation offset t may still lie below x.t, the end of the records that the source
+		// shares with the copy. In that case the destination itself has lost the records in between.
 		return TruncStep{Do: TruncCut, T: t}
 	case !x.Support:
 		return TruncStep{

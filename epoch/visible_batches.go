@@ -7,14 +7,18 @@ type Verdict uint8
 // These are the classifications of a batch. The zero value is not a classification.
 const (
 	Live Verdict = iota + 1
-	// the batch's header has the number of another range of the log (span), because the batch was delayed or truncated
+	// DeadGeneration marks a delayed or truncated batch. The mirror writes a generation number into each batch's header, and this batch
+	// lies in a range of the log ([Span]) that shows only another generation.
 	DeadGeneration
-	// the broker's leader epoch in the batch doesn't fit the batch's span or, in an older span of clients' writes, the epoch history
+	// DeadEpoch marks a batch that the broker wrote under a leader epoch which is impossible at that place. The epoch contradicts either
+	// the batch's range of the log ([Span]), or the stored leader epoch history.
 	DeadEpoch
 	DeadRange // the broker's or the source's offset of the batch lies outside of every span, or outside of its own span
 	Foreign   // a batch in a mirrored range that the mirror didn't write: a client has bypassed the proxy
 	Late      // a mirrored batch that arrived after the failover, in the range that clients write
-	Hidden    // padding that a detach wrote, or the batch that earlier releases appended at a failover
+	// Hidden marks a batch that Lockstep wrote for itself (FlagHidden). A detach writes such batches to advance the broker's offsets, and
+	// earlier releases of Lockstep wrote one at each failover.
+	Hidden
 	Duplicate // the batch's source offset is below the end of the previous visible batch
 	Gap       // an earlier batch of the same span was lost, so this batch doesn't continue the log
 	Invalid   // the batch has flags or numbers that this version doesn't support; readers refuse it with a reason
@@ -38,7 +42,9 @@ func (v Verdict) String() string {
 type Placed struct {
 	Span    int   // the index in Log.Spans, or -1 if no span contains the batch
 	P, PEnd int64 // the broker's offsets, [P, PEnd)
-	V, VEnd int64 // clients' offsets, [V, VEnd); VEnd is Batch.ChainEnd if Batch.VCount is not known
+	// V and VEnd are the offsets that clients see, [V, VEnd). For a batch that had holes on the source, VEnd may be too low unless the
+	// caller has supplied Batch.VCount.
+	V, VEnd int64
 	Epoch   int32 // the leader epoch that clients see in the batch
 }
 
@@ -75,7 +81,9 @@ func (l *Log) classify(i int, b *Batch) (Placed, Verdict) {
 		return pl, Hidden
 	case b.Flags&^KnownFlags != 0, b.Count <= 0, b.Epoch < 0, b.V < 0, b.ChainEnd() > MaxVirtualOffset+1:
 		return pl, Invalid
-	case b.V < s.VStart || b.ChainEnd() > l.vLimit(i): // uses only the header, so that all readers agree
+	case b.V < s.VStart || b.ChainEnd() > l.vLimit(i):
+		// The check uses the end that the batch's header shows, not the end that its records show. So every reader gets the same result,
+		// whether or not it decompresses the batch.
 		return pl, DeadRange
 	}
 	return pl, Live
@@ -95,11 +103,12 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 	}
 	switch {
 	case b.PEpoch >= 0 && b.PEpoch < least:
-		// No client can have written the batch in this span. It comes from an outdated replica that has won an unclean election.
+		// The batch's leader epoch is older than the failover, so it is not one of the writes that clients have made since. It comes from
+		// an outdated replica that has won an unclean election.
 		return pl, DeadEpoch
 	case i+1 < len(l.Spans) && b.PEpoch > l.Spans[i+1].PEpoch:
-		// The batch's leader epoch is higher than the epoch with which the next span began, so the batch was written after this span was
-		// closed. The batch lies at offsets whose records the destination had lost (F4c).
+		// The batch's leader epoch is higher than the epoch under which the next range of the log began. So the batch was written after its
+		// own range had ended. That happens if the destination loses the tail of its log, and new writes reuse the lost offsets (F4c).
 		return pl, DeadEpoch
 	}
 
@@ -120,9 +129,9 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 	return pl, Live
 }
 
-// sameEpoch reports whether a batch has the leader epoch that the log's epoch history lists for its offset. It is used for batches that
-// clients wrote, in any range of the log but the newest. The two epochs can differ after the unclean election of a replica that has other
-// records at these offsets.
+// sameEpoch reports whether a batch has the leader epoch that the log's stored epoch history lists for its offset. The two epochs can
+// differ after the unclean election of a replica that has other records at these offsets. The check is used for batches that clients wrote
+// after an earlier failover. Clients' current writes can't be checked, because their epochs are not in the stored history yet.
 func (l *Log) sameEpoch(pl Placed) bool {
 	e := l.Chain.At(max(pl.V, l.Start))
 	return e == -1 || e == pl.Epoch || pl.Epoch < 0
@@ -134,50 +143,55 @@ func (l *Log) sameEpoch(pl Placed) bool {
 //
 // A Walker belongs to one snapshot of a [Log], and is not safe for concurrent use. Next does not allocate.
 type Walker struct {
-	l            *Log
-	span         int
-	end          int64 // the offset after the last visible batch, or the start position
-	expect       int64 // the offset at which the next batch's hole must begin; the reader's position while inexact is set
-	startInexact bool  // the initial value of inexact in the span that contains the start position
-	inexact      bool  // the walk has not yet found a visible batch in this span
-	gapFound     bool  // a batch of this span is missing
+	l    *Log
+	span int
+	end  int64 // the offset after the last visible batch, or the start position
+	// expect is the source offset at which the next batch, or the hole before that batch, must begin. While inexact is set, expect is only
+	// the offset from which the reader wants records.
+	expect       int64
+	startInexact bool // startInexact says that the walk began at an arbitrary offset, which need not be the end of a batch.
+	inexact      bool // the walk has not yet found a visible batch in this span
+	gapFound     bool // a batch of this span is missing
 	cleanedBelow int64
 }
 
-// Walk returns a Walker that begins at the clients' offset v.
+// Walk returns a [Walker], which decides for each batch in turn whether clients see it, and detects lost batches. The walk begins at v, an
+// offset as clients see it.
 //
-// If exact is set, v must be the [Batch.ChainEnd] of the preceding visible batch. The mirror and its recovery have that offset. So does a
+// Set exact if v is the end of the preceding visible batch, as [Batch.ChainEnd] computes it. The mirror knows that offset, and so does a
 // reader that continues an earlier walk in the same [Span].
 //
-// Otherwise v may be any position of a reader. The first visible batch, or the hole before it, must then contain v. A hole of unknown size
-// (HoleMore) is accepted too. From that batch on, the check for missing batches is exact. v must not lie above the end of the last visible
-// batch, which only an exact walk can find.
+// Without exact, v may be any offset up to the end of the last visible batch. The first visible batch, or the hole before it, must then
+// contain v, or the Walker reports a lost batch. A hole of unknown size (HoleMore) is assumed to contain v. All later batches are checked
+// exactly. To find the end of the last visible batch, use an exact walk.
 func (l *Log) Walk(v int64, exact bool) *Walker {
 	return &Walker{l: l, span: -2, end: v, expect: v, startInexact: !exact}
 }
 
-// Lenient turns off the check for missing batches below the broker's offset p, where the cleaner may have removed whole batches. It returns
-// w.
+// Lenient is for compacted logs. Normally w reports a Gap if a batch is missing. After Lenient, w tolerates missing batches below the
+// broker's offset p, because the cleaner may have removed them. Lenient returns w.
 func (w *Walker) Lenient(p int64) *Walker {
 	w.cleanedBelow = p
 	return w
 }
 
-// V returns the clients' offset after the last visible batch, or the start position if no batch has been visible yet.
+// V returns the end of the last visible batch so far, as an offset that clients see. If no batch has been visible yet, V returns the offset
+// at which the walk began.
 func (w *Walker) V() int64 { return w.end }
 
-// ChainEnd returns the offset at which the hole before the next batch must begin. It equals V, except at the start of a [Span], and after a
-// batch whose records the mirror has renumbered.
+// ChainEnd returns the source offset from which the next batch's header must count the unused offsets before that batch. Normally that is
+// the end of the last visible batch ([Walker.V]). It can differ at the start of a range of the log ([Span]), and after a batch that had
+// holes on the source.
 func (w *Walker) ChainEnd() int64 { return w.expect }
 
-// Broken reports whether the walker has found that a batch of its current span is missing.
+// Broken reports whether w has found that a batch is missing from the range of the log ([Span]) that it is reading.
 func (w *Walker) Broken() bool { return w.gapFound }
 
-// Next classifies the next batch. Once it has found a missing batch (Gap), it returns Gap for every later batch of the same [Span] that
-// would otherwise be visible.
+// Next decides whether clients see b, which must be the next batch in the broker's log. If a batch is missing before b, the result is Gap.
+// All later batches in the same range of the log ([Span]) then get Gap too, instead of Live.
 //
-// If the mirror has renumbered a batch's records and b.VCount is unknown, the header may show an end at or below the reader's position.
-// Next returns such a batch as Live with VEnd <= V(), because only the records show whether the batch contains the position.
+// A batch that had holes on the source may end later than its header shows. If b.VCount doesn't supply the true size, Next can't tell
+// whether such a batch reaches the offset that the reader wants. It then returns Live, even if the returned VEnd is not above [Walker.V].
 func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	l := w.l
 	i := w.span
@@ -213,8 +227,8 @@ func (l *Log) spanHoldsP(i int, p int64) bool {
 	return i+1 >= len(l.Spans) || p < l.Spans[i+1].PStart
 }
 
-// enterSpan moves the walker into the range Spans[i] of its log. The range's first batch is expected at its start offset, unless the
-// reader's position lies inside the range.
+// enterSpan moves w into the range w.l.Spans[i]. Unless w has already advanced beyond the start of that range, w now expects the next batch
+// at that start.
 func (w *Walker) enterSpan(i int) {
 	w.span = i
 	w.gapFound = false
@@ -225,9 +239,10 @@ func (w *Walker) enterSpan(i int) {
 	}
 }
 
-// checkContinuity checks that no batch is missing before b, which passes all other checks, and advances the walker past b. The header of
-// each mirrored batch has the size of the hole before it, which is the number of source offsets without a record. That hole must begin at
-// w.expect. While w.inexact is set, w.expect is only the reader's position or the span's start.
+// checkContinuity checks that no batch is missing before b, and advances w past b. The caller has made all other checks.
+//
+// Each mirrored batch's header says how many unused source offsets precede the batch. This hole must begin at w.expect, which normally is
+// the end of the previous batch. If there is no previous batch yet (w.inexact), it is enough that b or its hole includes w.expect.
 func (w *Walker) checkContinuity(b *Batch, vEnd int64) Verdict {
 	if w.gapFound {
 		return Gap
@@ -238,13 +253,15 @@ func (w *Walker) checkContinuity(b *Batch, vEnd int64) Verdict {
 		// By its header, the batch ends at or below the reader's position.
 		switch {
 		case b.Flags&FlagRenumbered != 0 && b.VCount == 0:
-			return Live // Only the batch's records show whether it contains the position.
+			// The batch had holes on the source, so it may end later than its header shows. It may still contain the offset that the reader
+			// wants.
+			return Live
 		case vEnd <= w.expect:
 			return Below
 		}
 	case w.inexact && b.mayReachDownTo(w.expect):
-		// This is the walk's first visible batch in this span. The batch or its hole may reach down to w.expect, so nothing indicates a
-		// lost batch.
+		// No earlier batch is known in this range of the log. b, or the hole before it, may include the first offset that is expected, so
+		// nothing indicates a lost batch.
 	case !w.inexact && b.V < w.expect:
 		return Duplicate
 	case !w.inexact && b.follows(w.expect):
@@ -263,13 +280,14 @@ func (w *Walker) checkContinuity(b *Batch, vEnd int64) Verdict {
 	return Live
 }
 
-// mayReachDownTo reports whether b, or the hole before it, may begin at or below the clients' offset v. That is always possible for a hole
-// of HoleMore, whose exact size is not stored.
+// mayReachDownTo reports whether b, or the hole before it, may begin at or below the source offset v. The header doesn't store the exact
+// size of a hole of 255 or more offsets (HoleMore), so for such a hole the result is always true.
 func (b *Batch) mayReachDownTo(v int64) bool {
 	return b.V <= v || b.V-int64(b.Hole) <= v || b.Hole == HoleMore
 }
 
-// follows reports whether the offsets between chainEnd and b are exactly the hole that b's header declares.
+// follows reports whether b directly follows the batch that ends at the source offset chainEnd. The mirror stores in b's header how many
+// unused offsets precede b, and that number must match the distance.
 func (b *Batch) follows(chainEnd int64) bool {
 	if b.Hole < HoleMore && b.V-int64(b.Hole) == chainEnd {
 		return true

@@ -22,11 +22,11 @@ import (
 type ACLOptions struct {
 	Enabled bool
 	DryRun  bool // report the changes without making them
-	// Include and Exclude match "type:name" of a rule's resource (topic, group, transactional_id, cluster, …). Users matches the principals
-	// whose rules are not copied.
+	// Include and Exclude select ACLs by their resource, written as "type:name" (topic, group, transactional_id, cluster, …). Users is a
+	// further exclusion: an ACL is not copied if its principal matches.
 	Include, Exclude, Users []*regexp.Regexp
-	// AtOnce makes the mirror copy all rules immediately. Otherwise a rule that allows changes to a mirrored topic is copied only when the
-	// topic is STOPPED.
+	// AtOnce makes the mirror copy all ACLs immediately. By default, an ACL that lets clients change a topic, such as Write, is copied only
+	// after that topic has failed over.
 	AtOnce bool
 	// Quotas are the settings for copying client quotas. They don't depend on the fields above.
 	Quotas QuotaOptions
@@ -59,7 +59,7 @@ type ACLDiff struct {
 	SourceError string
 	// InStep counts the rules that need no change. NotUnderstood counts the rules of kinds that this release doesn't know.
 	InStep, NotUnderstood int
-	// Unnamed are the source's rules whose principal can't be translated, because the user has no name on the destination.
+	// Unnamed are the source's ACLs that can't be copied, because their principal is not mapped to any user of the destination.
 	Unnamed []ledger.ACL
 	// Gains are the rules through which users would have more rights on the destination than on the source. Each is an ALLOW rule of the
 	// destination or a DENY rule of the source.
@@ -162,13 +162,15 @@ func (s *runningMirror) runACLSync(ctx context.Context) error {
 // aclPause limits how often a busy ledger is scanned for topics that have failed over or failed back.
 const aclPause = time.Second
 
-// readOnlyTopics maps each topic in the ledger to whether any of its partitions is closed for writes. A rule that allows writes to such a
-// topic is not copied yet.
+// readOnlyTopics maps each topic in the ledger to whether any of its partitions is closed for writes. ACLs that allow writes to such a
+// topic are copied only after its failover.
 func (s *runningMirror) readOnlyTopics() map[string]bool {
 	out := map[string]bool{}
 	s.m.opts.View.Each(func(e *ledger.Partition) {
 		if ledger.IsDrillTopic(e.Topic) {
-			return // Otherwise a drill would take a rule for * away from the writers of STOPPED topics.
+			// A drill's topic is left out. If it counted as read-only, the sync would remove Write ACLs for the topic name *. Clients need
+			// these ACLs to write to topics that have failed over.
+			return
 		}
 		out[e.Topic] = out[e.Topic] || s.closedForWrites(e)
 	})
@@ -183,27 +185,30 @@ func (s *runningMirror) closedForWrites(e *ledger.Partition) bool {
 	case e.Record.State == epoch.StateStopped:
 		return false // The partition has failed over.
 	}
-	// The partition also counts as open if a switch has moved the clients to the destination for good, and only its failover is left to do.
+	// A switch may have moved the clients to the destination for good, so that only the failover is left to do. The partition then no
+	// longer counts as closed.
 	return !s.m.opts.View.FailoverDue(e)
 }
 
-// aclSyncPaused reports whether the sync of ACLs must pause. The sync pauses when the clients use this cluster and no rule is still waiting
-// to be copied. A sync would then restore the rights that the clients' administrators revoke.
+// aclSyncPaused reports whether the copying of ACLs must pause, because the clients use this cluster. If an administrator then revoked a
+// right here, a sync would copy it from the source again. But the sync goes on if it may still have to copy ACLs that were deferred until
+// the failover, such as Write ACLs.
 func (s *runningMirror) aclSyncPaused() bool {
 	// A cluster that has never copied a rule has no rule waiting to be copied. An example is the cluster that has always had the clients.
 	if copied, err := s.m.opts.View.ACLs(s.o.Name); !s.o.ACLs.AtOnce && (err != nil || len(copied) > 0) {
 		return false
 	}
 	theirs, _ := topicSyncHooks{s}.Followed()
-	// theirs is the ledger of the source's own Lockstep, or nil. copiesTopics is true while this mirror still copies a topic.
+	// theirs is the ledger on the source cluster, or nil. copiesTopics is true while this mirror still copies a topic.
 	//
-	// All of the mirror's topics may belong to its waves. Topics of waves count only in an installation with two sites (SourceLedger is
-	// set). In such an installation, the sync into the cluster that has the clients always pauses.
+	// All topics may belong to waves, so copiesTopics also includes the topics of the waves. It does so only in an installation with two
+	// sites (SourceLedger is set), where the sync into the cluster that has the clients always pauses.
 	copiesTopics := s.sourceOwnsConfigs() || (s.o.SourceLedger != nil && s.anySourceOwnsConfigs())
 	if s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster {
 		return true // This cluster's ledger says that the clients use this cluster.
 	}
-	// The clients also use this cluster if this mirror copies no records, while the source's own Lockstep mirrors from this cluster.
+	// Pause also if records flow only in the opposite direction, from this cluster to the source. That too shows that the clients use this
+	// cluster.
 	return theirs != nil && !copiesTopics && s.mirrorsBack(theirs)
 }
 
@@ -258,11 +263,12 @@ func (s *runningMirror) syncACLs(ctx context.Context, history *aclHistory) error
 	return nil
 }
 
-// sourceACLWait is the timeout for listing the source's ACLs. It limits how long a dead source keeps writers waiting after a failover.
+// sourceACLWait is the timeout for listing the source's ACLs. After a failover, producers may be refused until a sync has added their Write
+// ACLs. That sync first tries the source, so a dead source delays the producers by this long.
 const sourceACLWait = 10 * time.Second
 
-// aclPlan holds the ACLs that one sync must create and remove on the destination. It also holds the plan's inputs, which are the ACLs of
-// both clusters and the table of users' names.
+// aclPlan holds the ACLs that one sync must create and remove on the destination. It also holds the plan's inputs: the ACLs of both
+// clusters, and the mapping from the source's user names to the destination's.
 type aclPlan struct {
 	acls.Plan
 	diff                    *ACLDiff

@@ -58,7 +58,8 @@ func (s *runningMirror) aclSyncRequest() *ledger.Note {
 	return confignote.ACLsNote.Find(s.m.opts.View, s.o.Name)
 }
 
-// pauseACLs waits for aclPause, or until the ledger has a newer request for a sync than last.
+// pauseACLs sleeps for aclPause. It returns early if a failover requests a new sync of the ACLs through the ledger. The argument last is
+// the previous such request.
 func (s *runningMirror) pauseACLs(ctx context.Context, last *ledger.Note) {
 	ctx, cancel := context.WithTimeout(ctx, aclPause)
 	defer cancel()

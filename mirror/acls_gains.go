@@ -91,7 +91,8 @@ func (s *runningMirror) addGains(plan *aclPlan, brokers *authorizerConfigs) {
 
 	gains := c.Gains()
 	d := plan.diff
-	if d.blockingError() != nil { // Another problem already reports the DENY rules that are not copied.
+	if d.blockingError() != nil {
+		// d.Problems already lists the DENY rules that can't be copied because their user is not mapped. Don't report them again as gains.
 		reported := acls.Set(plan.Unmapped)
 		gains = slices.DeleteFunc(gains, func(g acls.Gain) bool { return reported[g.Rule] })
 	}

@@ -23,8 +23,8 @@ func (s *runningMirror) keptACLs(ctx context.Context, gone []ledger.ACL, all int
 	view := s.m.opts.View
 	lost := s.withoutRevokedACLs(gone)
 	if lossnote.Of(view, s.o.Name, lossnote.ACLs) == nil && lossnote.IsMassLoss(len(lost), all) {
-		// The source deletes the rules before its response passes through the front. So the front may not have stored the deletions in the
-		// ledger yet.
+		// A client may have just deleted these ACLs with a DeleteAcls request through a front. The front stores such a deletion in the
+		// ledger only after the source has responded. So wait for that ledger entry, and check again.
 		backoff.Sleep(ctx, deletenote.ClientNoteLag)
 		s.topics.AwaitClientNotes(ctx)
 		lost = s.withoutRevokedACLs(lost)
@@ -35,8 +35,9 @@ func (s *runningMirror) keptACLs(ctx context.Context, gone []ledger.ACL, all int
 	return lost
 }
 
-// withoutRevokedACLs removes from gone the rules that a client has deleted through a front. A front stores each such deletion in its
-// ledger. The function checks this cluster's ledger, and also the source's ledger if this instance reads it.
+// withoutRevokedACLs filters a list of ACLs that have vanished from the source. It drops those that a client has deleted on purpose through
+// a front. Such deletions are stored in a ledger. The function checks this cluster's ledger, and also the source's ledger if this instance
+// reads it.
 func (s *runningMirror) withoutRevokedACLs(gone []ledger.ACL) []ledger.ACL {
 	theirs, _ := topicSyncHooks{s}.Followed()
 	return slices.DeleteFunc(gone, func(r ledger.ACL) bool {
@@ -44,7 +45,8 @@ func (s *runningMirror) withoutRevokedACLs(gone []ledger.ACL) []ledger.ACL {
 	})
 }
 
-// storeKeptACLs stores in the ledger whether the destination keeps rules that the source has lost.
+// storeKeptACLs stores in the ledger whether the destination keeps ACLs that have vanished from the source. The copies are kept if many
+// ACLs vanish at once, because that looks like an accident.
 func (s *runningMirror) storeKeptACLs(ctx context.Context, kept []ledger.ACL) error {
 	var example string
 	if len(kept) > 0 {

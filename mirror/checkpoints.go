@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// checkpointEvery is how often each partition's mirroring position is stored in the ledger as a checkpoint. A checkpoint must never be
-// older than 10 s, because only the checkpoint shows the position once retention has emptied the log (M22).
+// checkpointEvery is how often each partition's mirroring position is stored in the ledger as a checkpoint. If retention empties a copy,
+// mirroring can resume only from its checkpoint (M22). So a checkpoint must be recent, and the limit for its age is 10 s.
 const checkpointEvery = 5 * time.Second
 
 // checkpointGap is the pause between writing the checkpoints of one ledger partition and of the next. Each write is a separate transaction.
@@ -21,7 +21,7 @@ func (m *Manager) runCheckpoints(ctx context.Context) error {
 	tick := time.NewTicker(checkpointEvery)
 	defer tick.Stop()
 	defer m.checkpointWrites.wg.Wait()
-	var due []int32 // the ledger partitions that are left in this round
+	var due []int32 // the ledger partitions whose checkpoints have not been written since the last tick
 	var gap <-chan time.Time
 	var changed <-chan struct{}
 	var again <-chan time.Time
@@ -99,8 +99,8 @@ type checkpointWrites struct {
 	running map[checkpointKey]bool
 }
 
-// checkpointKey is a mirror's name together with a partition of the ledger. It identifies a running write of that mirror's positions to
-// that ledger partition.
+// checkpointKey is a mirror's name together with a partition of the ledger. It is a map key that ensures that only one write of the
+// mirror's copy progress (checkpoints) to that ledger partition is in flight at a time.
 type checkpointKey struct {
 	mirror          string
 	ledgerPartition int32

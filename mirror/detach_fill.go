@@ -17,8 +17,9 @@ import (
 // SameOffsets holds the settings of the option same_offsets. With that option, a mirror fills each new partition up to the source's
 // offsets, so that the topic can later be detached with its offsets unchanged.
 type SameOffsets struct {
-	// Room is how many offsets of a partition are reserved for holes that arise while it is mirrored. It applies to topics that have holes
-	// already or that match RoomFor.
+	// Room is how many offsets a partition is filled beyond the source's offsets. The copy stores nothing for a hole, so each hole lets the
+	// broker's offsets fall behind the source's. Room is the reserve that makes up for this. It applies to topics that have holes already
+	// or that match RoomFor.
 	Room    int64
 	RoomFor *TopicFilter // may be nil
 	// Anew allows Lockstep to copy a small partition again when its first holes arise and no Room was reserved for them. The copy is
@@ -43,12 +44,13 @@ func (m *Manager) fillOptions(s *runningMirror) *engine.FillOptions {
 // clients that use the brokers directly after a detach would see them.
 type fillerSweeper struct {
 	s *runningMirror
-	// swept caches the log starts that have been checked. Each lies below the mirrored part of its log, but no empty records of a fill were
-	// found there.
+	// swept holds, for each partition, the log start offset at which the log was last found not to begin with a fill's empty records. The
+	// log is checked again only when its start changes.
 	swept map[partkey.Key]int64
 }
 
-// sweep deletes the records of fills that have reappeared in this instance's partitions. starts are the destination's log starts.
+// sweep deletes the empty records of a fill again, if a broker's crash has undone their deletion. It handles the partitions that this
+// instance owns. starts are the destination's log starts.
 func (x *fillerSweeper) sweep(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.ListedOffsets) (failed error) {
 	ctx, cancel := context.WithTimeout(ctx, retentionEvery)
 	defer cancel()

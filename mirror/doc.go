@@ -1,9 +1,11 @@
 // Package mirror copies partitions of a source cluster into the destination. It also maintains each partition's virtual log, which maps the
-// destination's offsets to the offsets that clients see. Package epoch makes the decisions, while this package queries the brokers and
-// writes the results to the ledger. docs/design.md follows a batch, a failover and a failback through the code.
+// destination's offsets to the offsets that clients see. Package epoch decides how a virtual log changes, for example at a failover. This
+// package queries the brokers for these decisions, and writes the results to the ledger. docs/design.md follows a batch, a failover and a
+// failback through the code.
 //
-// An instance has one [Manager], which [New] makes from [Options]. The Manager runs an engine for each mirror, and the engine runs each
-// partition that the instance owns. A program that has a ledger and metadata of its own can run an [Engine] without a Manager.
+// An instance has one [Manager], which [New] makes from [Options]. The Manager runs an engine for each mirror, and the engine copies each
+// partition that the instance owns. An instance owns a partition if it is assigned the ledger partition that stores the partition's state.
+// A program that has a ledger and metadata of its own can run an [Engine] without a Manager.
 //
 // # Files
 //
@@ -12,8 +14,8 @@
 //
 //   - manager.go starts and ends everything, and checkpoints.go saves the positions.
 //   - running_mirror.go runs one configured mirror or wave.
-//   - owner.go acquires and releases the ledger partitions that package ownership assigns to the instance. reconcile.go runs the mirrored
-//     partitions that belong to them, and reconcile_triggers.go reacts to changes in the ledger.
+//   - owner.go acquires and releases this instance's ledger partitions, with the help of package ownership. reconcile.go starts and stops
+//     the mirroring of partitions accordingly, and reconcile_triggers.go reacts to changes in the ledger.
 //   - metadata.go polls both clusters for the partitions' leaders, and log_cleaner.go suspends compaction for the engines.
 //   - settings.go and metrics.go serve the operator's commands and Prometheus.
 //   - engine.go offers package engine under this package's names.

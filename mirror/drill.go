@@ -30,7 +30,8 @@ func (m *Manager) followDrills(ctx context.Context) {
 	s.Run(ctx)
 }
 
-// drillHooks gives the code that cleans up after drills access to this instance's mirrors. It implements [drillcleanup.Mirrors].
+// drillHooks is an adapter that implements [drillcleanup.Mirrors]. The code that removes the stand-in topics of finished drills uses it to
+// reach this instance's mirrors.
 type drillHooks struct{ m *Manager }
 
 func (h *drillHooks) Owns(n int32) bool { return h.m.owned.Has(n) }

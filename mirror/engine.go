@@ -15,8 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// This file offers an engine to programs that run one without a [Manager]. Its types are declared here, not aliased,
-// because programs know them by this package's name. The Manager itself uses internal/engine directly.
+// This file exports [Engine], which copies the partitions of one mirror, for programs that don't use a [Manager]. The Manager itself uses
+// internal/engine directly. The types are declared here instead of being aliases, so that their full names contain this public package and
+// not the internal one.
 
 // Store is the interface through which an [Engine] reads and writes the partitions' states in the ledger. It combines methods of
 // [ledger.View] and [ledger.Writer].
@@ -33,8 +34,8 @@ type Store interface {
 // Cleaner suspends and resumes log compaction for a topic on the destination, by changing the topic's configs. A mirrored partition uses it
 // while compaction could remove records that clients must see.
 type Cleaner interface {
-	// Was returns the values that the topic had set for the configs that Hold changes, before any partition called Hold. The value "" means
-	// that the config was not set. A nil map means that compaction can't be suspended.
+	// Was returns the topic's original values of the configs that Hold changes, so that Release can restore them. The value "" means that
+	// the config was not set. A nil map means that compaction can't be suspended.
 	Was(ctx context.Context, topic string) (map[string]string, error)
 	// Hold suspends compaction. It succeeds only if every broker has the new configs.
 	Hold(ctx context.Context, topic string) error
@@ -62,8 +63,9 @@ type EngineOptions struct {
 	// SourceLedger returns a partition's state in the source's own ledger. The result must reflect everything that was written to that
 	// ledger before the call.
 	SourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
-	// Unready returns why a topic's idle partitions (see [Spec].Idle) can't fail back. sure is true if waiting won't help. Unready must not
-	// rely on responses that the source sent before the time since. The field is nil if this instance's configuration lacks the mirror.
+	// Unready returns why a topic can't fail back. It is called for partitions that the mirror doesn't select at present ([Spec].Idle).
+	// sure is true if waiting won't help. Unready must ignore responses of the source that are older than its time argument. The field is
+	// nil if this instance's configuration lacks the mirror.
 	Unready func(topic string, since time.Time) (why string, sure bool)
 	// EndTxns ends the open transactions in a partition of the destination. A transaction that stayed open across a truncation would block
 	// read_committed consumers (H9).
@@ -127,8 +129,8 @@ func (e *Engine) Run(ctx context.Context) error { return e.engine.Run(ctx) }
 type Spec struct {
 	Topic     string
 	Partition int32
-	// Compacted is true if the destination topic's cleanup.policy contains compact. If a key has both a visible and a later hidden record,
-	// compaction could then keep only the hidden record (H1).
+	// Compacted is true if the destination topic's cleanup.policy contains compact. Compaction could remove a visible record in favour of a
+	// later hidden record with the same key. So the engine writes such visible records again, after the hidden ones (H1).
 	Compacted bool
 	// KeepsTombs is the source topic's delete.retention.ms, or 0 if that is not known. A mirror that lags for longer
 	// may miss tombstones (M26).
@@ -141,9 +143,10 @@ type Spec struct {
 // Add begins to run a partition from its state in the ledger. The instance must have acquired the ledger partition that holds that state.
 func (e *Engine) Add(s Spec) *Partition { return (*Partition)(e.engine.Add(engine.Spec(s))) }
 
-// Remove stops running a partition. It waits for the write in flight until ctx ends. It returns the partition's last mirroring position as
-// a checkpoint, which the caller must write to the ledger. The checkpoint is marked Released only if no write was left in flight (M20). ok
-// is false if there is no checkpoint to write.
+// Remove makes the engine stop mirroring a partition. It waits for the write in flight until ctx ends. It returns the partition's last
+// mirroring position as a checkpoint, which the caller must write to the ledger. ok is false if there is no checkpoint to write.
+//
+// cp.Released is set only if no write was left in flight (M20). It tells the next instance that no delayed write can still land in the log.
 func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
 	return e.engine.Remove(ctx, topic, partition)
 }
@@ -164,8 +167,8 @@ func (e *Engine) Checkpoints() []ledger.Checkpoint { return e.engine.Checkpoints
 func (e *Engine) SetSource(c *Cluster) { e.engine.SetSource(c.forEngine()) }
 
 // SetDest gives the engine newer metadata of the destination. The caller should poll that metadata every few seconds, because a new leader
-// may have lost the end of a log (F4b). When a partition has a new leader epoch, the engine reads the end of its log again, and begins a
-// new mirrored range of the log there.
+// may have lost the end of a log (F4b). When a partition has a new leader epoch, the engine reads the end of its log again, and resumes
+// copying from there.
 func (e *Engine) SetDest(c *Cluster) { e.engine.SetDest(c.forEngine()) }
 
 // Cluster is a snapshot of a Kafka cluster's metadata, in which an [Engine] finds brokers and partition leaders. It must not be changed
@@ -232,7 +235,8 @@ func (p *Partition) Lag() Lag { return Lag((*engine.Partition)(p).Lag()) }
 // Memory.
 type Memory engine.Memory
 
-// NewMemory returns a budget of limit bytes. A single Fetch response may be larger than the limit, and is then admitted only by itself.
+// NewMemory returns a budget that limits the fetched data in memory to limit bytes. A Fetch response that is larger than the whole limit is
+// admitted only while nothing else uses the budget.
 func NewMemory(limit int64) *Memory { return (*Memory)(engine.NewMemory(limit)) }
 
 // Used returns the number of bytes held now.

@@ -40,8 +40,9 @@ func (m *Manager) Shared(ctx context.Context, states []*ledger.PartitionState) (
 
 		theirs := s.sourceStateSince(ctx, r.Topic, r.Partition, since)
 		if theirs.Reading == epoch.Unreadable && !theirs.Bare {
-			// An unreadable ledger must not count as an absent one (M5). A source whose Lockstep is bypassed (Bare) causes no error at this
-			// point, but makes Rehearse fail below.
+			// An unreadable ledger must not count as an absent one (M5). The exception is Bare, which means that the source's topic is a
+			// copy that the mirror reads directly from the brokers. In that case the trial run of the failback below (Rehearse) fails, and
+			// the offset is -1.
 			return nil, errors.New("its ledger can't be read")
 		}
 

@@ -150,7 +150,9 @@ func (s *runningMirror) awaitACLSync(ctx context.Context) error {
 	case s.topics.Deleted():
 		return nil // An operator has deleted the mirror.
 	case s.aclSyncPaused():
-		return nil // The clients use the destination already, and a sync would restore the rights that their administrators revoke.
+		// The clients already use the destination. If an administrator has revoked a right there, a sync would copy it from the source
+		// again.
+		return nil
 	}
 
 	var requested time.Time
@@ -166,7 +168,8 @@ func (s *runningMirror) awaitACLSync(ctx context.Context) error {
 			return errors.New(p.diff.SourceError)
 		}
 
-		// Rules that are copied only after the failover count as synced once they are stored in the ledger.
+		// ACLs that let clients change a mirrored topic are copied only after the failover. For now, it is enough that the ledger lists
+		// them.
 		memory, err := s.m.opts.View.ACLs(s.o.Name)
 		if err != nil {
 			return err

@@ -63,7 +63,8 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 	o.Changed = lister.changed
 	o.Versions = lister.versions
 	o.OwnershipSeq = func(k partkey.Key) int64 { return m.owned.Acquisitions(ledger.PartitionOf(k.Topic, k.Partition)) }
-	// An offset commit may be delayed. It is dropped if this instance no longer owns the partition, or no longer mirrors it.
+	// Time can pass before the sync commits a group's offset on the destination. The sync drops the commit if this instance has meanwhile
+	// stopped owning or mirroring the partition.
 	o.Owns = func(k partkey.Key, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
 		if p == nil || !m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
@@ -82,7 +83,8 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 // sourceNotes returns the notes in the source's ledger, or nil if the source is not reached through a Lockstep.
 func (s *runningMirror) sourceNotes(ctx context.Context) (ledger.Notes, error) {
 	since := time.Now()
-	// A cached result of whether the source is a Lockstep will do, however old it is. LOG_ALIGNMENT has usually just checked that.
+	// The source was usually probed for a Lockstep just now, during LOG_ALIGNMENT. So accept the cached result of that probe, however old
+	// it is.
 	v, _, err := s.sourceView(ctx, time.Time{})
 	if err != nil {
 		v, _, err = s.sourceView(ctx, since)
@@ -98,14 +100,15 @@ func (s *runningMirror) mirroredBack(ctx context.Context) (func(partkey.Key) boo
 	return s.mirroredBackIf(ctx, func(ledger.ClientLocation) bool { return true })
 }
 
-// failedBack is like mirroredBack, but selects only the partitions whose clients have left the source without a planned switch. In such a
-// move, no front has made the clients' requests wait.
+// failedBack returns a function that reports whether a partition's clients have come to this cluster without a planned switch, and the
+// partition is now mirrored from this cluster back to the source. In such a move, no front has made the clients' requests wait.
 func (s *runningMirror) failedBack(ctx context.Context) (func(partkey.Key) bool, error) {
 	return s.mirroredBackIf(ctx, func(there ledger.ClientLocation) bool { return !there.Known || there.OnThisCluster || there.Unfenced })
 }
 
-// mirroredBackIf returns a function that reports whether the source mirrors a partition from this cluster, and whether pick also returns
-// true for it. The argument of pick says which cluster the partition's clients use, according to the source's ledger.
+// mirroredBackIf returns a predicate on partitions. The predicate is true if two conditions hold. First, the partition is mirrored in the
+// opposite direction, from this cluster to the source. Second, pick returns true for the location of the partition's clients, as stored in
+// the source's ledger.
 func (s *runningMirror) mirroredBackIf(
 	ctx context.Context,
 	pick func(location ledger.ClientLocation) bool,
@@ -117,8 +120,9 @@ func (s *runningMirror) mirroredBackIf(
 	}
 	return func(k partkey.Key) bool {
 		if v == nil {
-			// The source is not reached through a Lockstep. If it has a ledger anyway, every topic in that ledger counts as mirrored back.
-			// This cluster can't have mirrored a topic from the source while that ledger listed the topic.
+			// The mirror connects directly to the source's brokers. If the source has a ledger anyway, bare holds the topics in that
+			// ledger. These topics are themselves copies, and the mirror refuses to read copies directly from brokers. So they were not
+			// copied to this cluster, and count as mirrored back.
 			return bare[k.Topic]
 		}
 		p := v.Partition(k.Topic, k.Partition)
@@ -141,8 +145,9 @@ func (s *runningMirror) switchFenced() bool {
 	return st.Step == epoch.SwitchFenced && !st.Lost
 }
 
-// detached reports whether the group offsets of a STOPPED partition must be left unchanged because of a detach. After a detach, the groups
-// have committed the brokers' own offsets. After `detach --rewrite`, the log no longer shows where the source's records end.
+// detached reports whether a STOPPED partition has been detached, so that the mirror must no longer change its group offsets. After a
+// detach, groups commit the brokers' offsets, which differ from the source's. After `detach --rewrite`, the mirror can't tell any more
+// where the source's records end in the log.
 func (m *Manager) detached(topic string, partition int32) bool {
 	return m.opts.View.Detachment(topic).Step != "" || m.opts.View.Rewritten(topic, partition)
 }

@@ -64,16 +64,19 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Co
 		r.Owned = mine[e.LedgerPartition] // Each partition is copied by the instance that owns its ledger partition.
 		r.Switched = e.Mark() > 0         // The partition's newest command comes from a switch.
 
-		// A FENCED switch lists in sourceEnds the partitions whose copies have not yet reached the source's end. All other partitions are
-		// idle, so group offsets need not wait for them. The list is valid only for this mirror, and only for the failover command that the
-		// switch has prepared. That command is identified by its time.
+		// During a FENCED switch, sourceEnds lists the partitions that are not yet fully copied. Any other partition is marked Idle, so
+		// that group offsets don't wait for it.
+		//
+		// The list covers only this mirror's partitions for which the switch has stored a failover command in advance. Such a command has
+		// the same time as the list.
 		noted := sourceEnds != nil && of == s
 		if noted && e.Prepared() && e.Command.At.Equal(sourceEnds.At) {
 			_, listed := sourceEnds.End(e.Topic, e.Partition)
 			r.Idle = !listed
 		}
 		if r.State == groups.FailedOver && s.m.opts.View.Role(e).Restarts() {
-			// The clients already write to this partition on the source.
+			// The clients have moved back to the source and write there, but this partition has not failed back yet. So its copy is falling
+			// behind.
 			r.State = groups.Stalled
 			r.FailoverID = 0
 		}
@@ -106,9 +109,12 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Co
 	return out
 }
 
-// addFailbackProgress adds to progress the partitions whose clients a planned switch has just moved to the source. After a mirror's first
-// switch, only the source's ledger lists all of these partitions. This cluster's ledger gets their entries one topic at a time. Group
-// offsets wait for these partitions for at most [groups.StuckLimit], as for any partition that makes no progress.
+// addFailbackProgress adds to progress the partitions that are about to fail back, because a planned switch has just moved their clients
+// from this cluster to the source. Group offsets must not be copied before the records that the clients now write to these partitions. The
+// offsets wait for at most [groups.StuckLimit], as for any partition that makes no progress.
+//
+// The partitions are looked up in the source's ledger. After a mirror's first switch, this cluster's ledger lists them only gradually, one
+// topic at a time.
 func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.CopyProgress) {
 	view := s.m.opts.View
 	theirs := cmp.Or(s.o.SourceLedger, s.followedLedger())
@@ -124,8 +130,9 @@ func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Copy
 
 	unread := theirs == nil || !theirs.Ready()
 	if unread && c.Attempt > 0 {
-		// The source's ledger has not been read yet, as in an instance that has just started. So partitions without a stored position are
-		// marked as Switched. Otherwise they would count as being copied for the first time, and group offsets would never wait for them.
+		// Group offsets don't wait for a partition that is being copied for the first time. A partition that is failing back looks the
+		// same, because it has no stored position either. Only the source's ledger shows the difference, and it has not been read yet. So
+		// assume that a switch has moved the clients of all such partitions (Switched).
 		for k, r := range progress {
 			if r.Stored < 0 && r.FailoverID == 0 {
 				r.Switched = true
@@ -154,8 +161,8 @@ func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Copy
 		aligning := ours != nil && ours.Record != nil && ours.Record.State == epoch.StateLogAlignment
 		switch {
 		case ours == nil || (aligning && !listed):
-			// This cluster has not begun to mirror the partition back, so the partition is added as stalled. Otherwise a group's copied
-			// offsets could run ahead of the records that its application has written on the source.
+			// This cluster has not begun to mirror the partition back, so the partition is added as stalled. An application may be writing
+			// its output to this partition. The offsets of its input must not be copied before that output.
 			r = groups.CopyProgress{Stored: -1, State: groups.Stalled}
 		case !listed || r.FailoverID != 0:
 			return // This mirror doesn't copy the partition, or the partition has a command to fail over.

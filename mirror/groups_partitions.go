@@ -43,7 +43,8 @@ func (x *partitionLister) views(parts []*engine.Partition) map[partkey.Key]group
 func (x *partitionLister) versions() (_ groups.LedgerVersion, moves uint64) {
 	s := x.s
 	entries := groups.LedgerVersion{Changes: s.ledgerChanges.Load(), Owned: s.m.owned.Mine()}
-	for _, part := range s.parts { // The copy progress includes the other waves' partitions, so their switches count too.
+	for _, part := range s.parts {
+		// Group offsets also wait for the partitions of the other waves. So a switch of any wave must change the version.
 		entries.Switch += s.m.opts.View.Switch(part.o.Name).Seq
 	}
 	return entries, s.engine.Workers().Changes()

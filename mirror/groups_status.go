@@ -26,7 +26,7 @@ const (
 	GroupStopped      = GroupReason(groups.Stopped)                // the partition has failed over or is failing over, so clients write to it
 	GroupNotReady     = GroupReason(groups.NotReady)               // the copy's end is unknown during LOG_ALIGNMENT or a recovery
 	GroupEpochUnknown = GroupReason(groups.EpochUnknown)           // the commit's leader epoch has not been mirrored yet
-	GroupEndBehind    = GroupReason(groups.EndBehind)              // the copy's known end is below the committed offset, without a truncation
+	GroupEndBehind    = GroupReason(groups.EndBehind)              // the copy is not yet known to reach the committed offset
 	GroupNull         = GroupReason(groups.NoSourceOffset)         // the source's offset is -1, or no longer exists
 	GroupGarbled      = GroupReason(groups.InvalidOffset)          // the source's offset or epoch is invalid
 	GroupDenied       = GroupReason(groups.SourceDenied)           // no right to describe the group or topic on the source

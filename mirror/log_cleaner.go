@@ -47,7 +47,8 @@ func (t topicCleaner) Was(ctx context.Context, topic string) (map[string]string,
 		return nil, err
 	}
 	for _, r := range t.m.suspendingPartitions(topic) {
-		// Another partition's call of Hold may have changed some of the configs, even if that call failed.
+		// Another partition has already tried to suspend compaction, so the topic's current configs may not be the original ones. Return
+		// the original values that this other partition has stored in the ledger.
 		return r.Cleaner, nil
 	}
 	own, _ := have.Split()
@@ -98,7 +99,8 @@ func (t topicCleaner) suspend(ctx context.Context, topic string, timeout time.Du
 	case err != nil || ctx.Err() != nil:
 		return errors.Join(err, ctx.Err())
 	case len(lacking) == len(brokers):
-		// The refusals are included as text instead of being wrapped, because a missing right must not make a failover fail.
+		// Callers let a failover go on after ErrCannotSuspendCleaner. The refusals are added only as text, so that callers don't see a
+		// wrapped authorization error and make the failover fail.
 		return fmt.Errorf("%w for topic %s: %s", engine.ErrCannotSuspendCleaner,
 			topic, strings.ReplaceAll(errors.Join(refusals...).Error(), "\n", "; "))
 	case len(lacking) > 0:
@@ -109,8 +111,8 @@ func (t topicCleaner) suspend(ctx context.Context, topic string, timeout time.Du
 	return nil
 }
 
-// replicaBrokers returns the brokers that have an online replica of the topic. An offline broker can be left out, because it reads its
-// configs before it reads its log.
+// replicaBrokers returns the brokers that must confirm that a topic's compaction is suspended. These are the brokers with an online
+// replica. An offline broker need not confirm, because it loads the new configs before it can compact anything.
 func (t topicCleaner) replicaBrokers(ctx context.Context, topic string) (ids []int32, _ error) {
 	ts, err := requestMetadata(ctx, t.m.client, []string{topic})
 	if err != nil {
@@ -153,7 +155,8 @@ func (t topicCleaner) Release(ctx context.Context, topic string, partition int32
 	if !topicadmin.RefusedConfig(err) {
 		return true, err
 	}
-	// If the destination refuses a config now, it also refused that config when compaction was suspended. So that config needs no change.
+	// The destination has refused one of the configs. Presumably it also refused that config when compaction was suspended, so the config
+	// still has its original value. Try again with only the configs that differ from their original values.
 	have, err := t.cleanerConfigs(ctx, -1, topic)
 	if err != nil {
 		return true, err
@@ -164,7 +167,8 @@ func (t topicCleaner) Release(ctx context.Context, topic string, partition int32
 	return true, t.alter(ctx, topic, changed)
 }
 
-// suspendingPartitions returns the ledger's states of the topic's partitions that have suspended compaction.
+// suspendingPartitions returns the ledger's states of those partitions of a topic for which Lockstep has suspended compaction, or has tried
+// to. Each state holds the topic's original configs.
 func (m *Manager) suspendingPartitions(topic string) (rs []*ledger.PartitionState) {
 	m.opts.View.EachOf(topic, func(e *ledger.Partition) {
 		if e.Record != nil && e.Record.Cleaner != nil {

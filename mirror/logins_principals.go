@@ -21,14 +21,16 @@ import (
 type Renaming struct {
 	Users *users.Files
 	To    epoch.Side // the mirror's destination
-	// Unlisted is true if some listener lets clients into both clusters although they have no entry in Users.
+	// Unlisted is true if some listener lets a client without an entry in Users reach both clusters. Any user may then move to the
+	// destination, not only the listed ones.
 	Unlisted bool
 	// Certificates are the client certificates that the listeners present to the brokers. If it is nil, the brokers get each user's own
 	// certificate.
 	Certificates *users.Certificates
 }
 
-// names returns a snapshot of the table of users' names. A sync uses one snapshot, so that a reload can't change the table halfway through.
+// names returns a snapshot of the mapping from the source's user names to the destination's. One sync of ACLs or quotas uses one snapshot,
+// so that a reload of the users files can't change the mapping halfway through.
 func (r Renaming) names() principals.Translator {
 	return principals.Translator{Table: r.Users.Table(), To: r.To, AllowsUnlisted: r.Unlisted, Certificates: r.Certificates}
 }
@@ -39,7 +41,8 @@ func (o *ACLOptions) selectRules(all []ledger.ACL, n principals.Translator, topi
 	filter := topics.rules()
 	own := principals.User + o.Quotas.SourceUser
 	leftOut := func(principal string) bool {
-		// Lockstep's own user can't have an entry in the table of users. Its rules are left out, so that no message demands such an entry.
+		// The files that map user names between the clusters may not list Lockstep's own user. So its ACLs are left out. Otherwise they
+		// would be reported as ACLs of an unmapped user, which the operator could not fix.
 		isOwn := n.Renames() && principal == own && own != principals.Anonymous
 		return isOwn || n.Excluded(o.Users, principal)
 	}
@@ -59,7 +62,8 @@ func (o *ACLOptions) selectRules(all []ledger.ACL, n principals.Translator, topi
 	return acls.Select(all, selected, mayFollow)
 }
 
-// UnnamedACLs reports the selected rules of the source whose principals have no name at the destination.
+// UnnamedACLs reports the source's ACLs that can't be copied, because their principal is not mapped to any user of the destination. It
+// checks only the ACLs that o and topics select.
 func (c Comparison) UnnamedACLs(ctx context.Context, o ACLOptions, topics *TopicFilter) ([]problem.Problem, error) {
 	all, _, err := acls.List(ctx, c.Source)
 	if err != nil && !errors.Is(err, kerr.SecurityDisabled) {
@@ -70,9 +74,9 @@ func (c Comparison) UnnamedACLs(ctx context.Context, o ACLOptions, topics *Topic
 	return acls.UnmappedProblems(names, unnamed), nil
 }
 
-// oppositeLedger returns the ledger of the mirror in the opposite direction, if both mirrors copy ACLs at the same time and translate
-// users' names. Otherwise it returns nil. With AtOnce the result is always nil, because only one of the two mirrors then syncs ACLs (see
-// aclSyncPaused).
+// oppositeLedger returns the source's ledger if it is needed to recognise ACLs that were copied in the opposite direction, to the source.
+// Otherwise it returns nil. The ledger is needed only if user names are translated, and ACLs can be copied in both directions at the same
+// time. With the option AtOnce, only one direction is active at a time (see aclSyncPaused).
 func (s *runningMirror) oppositeLedger() *ledger.View {
 	if s.o.ACLs.Renaming.Users == nil || s.o.ACLs.AtOnce {
 		return nil
@@ -80,11 +84,10 @@ func (s *runningMirror) oppositeLedger() *ledger.View {
 	return s.o.SourceLedger
 }
 
-// oppositeACLs returns the rules that the mirror in the opposite direction has stored in its ledger as copied. A rule of the source that is
-// missing from this list counts as an original.
+// oppositeACLs returns the ACLs that the mirror in the opposite direction has copied to the source, according to the source's ledger. Any
+// other ACL of the source is assumed not to be a copy.
 //
-// That conclusion is reliable only with synced, which is the same ledger after it has been read up to its end. If synced is nil, the result
-// may be outdated.
+// For a reliable result, pass the source's ledger after reading it to its end. If the argument is nil, the result may be outdated.
 func (s *runningMirror) oppositeACLs(synced *ledger.SyncedView) ([]ledger.ACL, error) {
 	if synced != nil {
 		return synced.ACLs(s.o.Name)
@@ -95,9 +98,9 @@ func (s *runningMirror) oppositeACLs(synced *ledger.SyncedView) ([]ledger.ACL, e
 	return nil, nil
 }
 
-// sourceACLs lists the source's rules. theirs is the ledger of the mirror in the opposite direction, read after the rules were listed. So
-// if a listed rule is that mirror's copy and still exists, theirs contains the rule. theirs is nil if there is no such ledger, or after an
-// error.
+// sourceACLs lists the source's ACLs. It also returns the source's ledger, in which the mirror in the opposite direction lists the ACLs
+// that it has copied to the source. That mirror lists an ACL before creating it. So the ledger is read last, and then covers every returned
+// copy that still exists. The returned ledger is nil if it is not needed, or after an error.
 func (s *runningMirror) sourceACLs(ctx context.Context) (all []ledger.ACL, notUnderstood int, theirs *ledger.SyncedView, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sourceACLWait)
 	defer cancel()

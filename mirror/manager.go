@@ -59,10 +59,11 @@ type MirrorOptions struct {
 	// DeleteAfter is how long the copy of a topic is kept after the source has deleted the topic. A switch deletes the copy sooner if a
 	// client has deleted the topic through a front. The copy stays if DeleteAfter is 0, or if the source has lost many topics at once.
 	DeleteAfter time.Duration
-	// Waves divides the mirror that it names into waves. That mirror and each wave must be among [Options.Mirrors], with the same settings.
-	// Waves may be nil.
+	// Waves says how a mirror is divided into waves, and may be nil. The divided mirror and each of its waves need an entry of their own in
+	// [Options.Mirrors], all with the same settings.
 	Waves *waves.Selection
-	// SourceLedger is the ledger of the Lockstep in front of the source, if this process reads that ledger anyway. It may be nil.
+	// SourceLedger is the source cluster's ledger, which exists if Lockstep also mirrors into that cluster. It is set only if this process
+	// reads that ledger anyway, and is otherwise nil.
 	SourceLedger *ledger.View
 	// Begin makes copies begin above the source's log start. It may be nil.
 	Begin       *BeginOptions
@@ -88,14 +89,15 @@ type Tuning struct {
 	// FencingStep is how far EPOCH_FENCING raises the leader epoch that clients see above the source's. The default is 10.
 	FencingStep int32
 	// BumpStep is how far a failover raises the leader epoch that clients see. The default is 1000. The value 1 is for tests that expect
-	// exact numbers. With 1, the leader epoch gets no margin above the source's during mirroring either.
+	// exact numbers, and also turns off the default of FencingStep.
 	BumpStep int32
 	// KeepBatches turns off the merging of small adjacent batches.
 	KeepBatches bool
 	// SpoolMaxBytes is how many bytes of one partition may wait in the spool. The default is 64 GiB.
 	SpoolMaxBytes int64
-	// Fronted is true if a switch may move clients to the destination. During mirroring, the leader epoch that clients see is then kept
-	// BumpStep above the source's. So consumers that reach the destination before the failover don't notice the failover.
+	// Fronted is true if a switch may move clients to the destination. The leader epoch that clients see is then raised by BumpStep in
+	// advance, during mirroring, instead of at the failover. So consumers that reach the destination before the failover don't notice the
+	// failover.
 	Fronted bool
 }
 
@@ -109,8 +111,9 @@ type Options struct {
 	InstanceID  string         // if set, the instance is a static member of the instances' consumer group
 	// Guest makes the instance own no partition. The instance then only reports on the partitions that other instances mirror.
 	Guest bool
-	// Urgent is true if clients wait until their records are copied. When an instance dies, the other instances then take its partitions
-	// over within two seconds, unless a mirror has SameOffsets.
+	// Urgent is true if producers get their acknowledgements only after their records are copied, as with zero_loss. When an instance dies,
+	// the other instances then take its partitions over within two seconds. Urgent doesn't speed up the takeover if any mirror has
+	// SameOffsets, because a fill is safe only with a slow takeover (H28).
 	Urgent         bool
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
@@ -121,12 +124,14 @@ type Options struct {
 	// MaxBytesPerSecond returns the configured limit on what all instances together fetch for a mirror, or 0 for no limit. The result may
 	// change at any time, and an operator's command can override it. The field may be nil.
 	MaxBytesPerSecond func(mirror string) int64
-	// Unsaved is shared by the Managers that a process runs for one destination, one after the other. It may be nil.
+	// Unsaved holds the state of the source's producers that an earlier Manager could not store in the ledger. A process that replaces its
+	// Manager, as at a reload, gives the same Unsaved to each Manager for that destination. It may be nil.
 	Unsaved *Unsaved
 }
 
-// Unsaved holds the state of the source's producers that a [Manager] could not store in the ledger. The process passes an Unsaved on to its
-// next Manager, which can then still recognise the producers' retries. The zero value is ready for use.
+// Unsaved holds the state of the source's producers that a [Manager] could not store in the ledger. A process replaces its Manager when the
+// configuration is reloaded. It passes the Unsaved on, so that the new Manager can still recognise the producers' retries. The zero value
+// is ready for use.
 type Unsaved failover.UnsavedProducers
 
 // Manager runs the mirrors of one instance. It divides the work with the other instances by ledger partition, keeps track of the sources'
@@ -141,7 +146,7 @@ type Manager struct {
 	metrics          *managerMetrics
 	groups           *groups.Metrics
 	client           *kgo.Client    // for the destination
-	clients          *conns.Clients // client, and a second client for partitions that zero_loss protects
+	clients          *conns.Clients // holds m.client, and a separate Kafka client for partitions that zero_loss protects
 	admin            *kadm.Client
 	destPoller       *metadataPoller
 	local            *topics.Local
@@ -301,7 +306,8 @@ func (m *Manager) newEngine(s *runningMirror, o MirrorOptions, memory *engine.Me
 			// needs the engine and is created after it.
 			eo.FinalGroupSync = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
 				notes, err := s.groups.LastSync(ctx, k, b)
-				// A ledger entry that can't be read is never overwritten, and must not delay the failover.
+				// Drop each note that would overwrite an unreadable ledger entry. Such an entry must never be overwritten, and the failover
+				// must not wait for it.
 				return slices.DeleteFunc(notes, func(n *ledger.Note) bool { return m.opts.View.UnreadableEntries()[n.Key()] != nil }), err
 			}
 		}
@@ -420,7 +426,8 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 	}
 	err := g.Wait()
-	// m.owner has released its partitions. Any partitions that still run are ended without a checkpoint.
+	// m.owner has given up its ledger partitions, which normally ends all mirroring. If an engine still has partitions, stop mirroring them
+	// without storing their positions.
 	all := map[int32]bool{}
 	for n := range int32(ledger.Partitions) {
 		all[n] = true
@@ -451,7 +458,8 @@ func (m *Manager) destTopics() []string {
 	return sortedKeys(set)
 }
 
-// urgentTopics returns the topics for which only a Metadata response would reveal a new leader on the destination.
+// urgentTopics returns the destination's topics that every metadata poll must request. Normally, Fetch responses report a partition's new
+// leader. These topics have a partition that is in no fetch session, so only a poll can detect its new leader.
 func (m *Manager) urgentTopics() (topics []string) {
 	for _, e := range m.engines() {
 		topics = append(topics, e.Unwatched()...)

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// metadataEvery is the regular interval between polls. A new leader must be noticed soon, because it may have lost the end of an idle
-	// log (F4b).
+	// metadataEvery is the regular interval between two Metadata requests to a cluster. It is short because a new leader may have lost the
+	// end of a log. If nothing is being written to that log, no Produce response reveals the loss (F4b).
 	metadataEvery     = 3 * time.Second
 	metadataTimeout   = 15 * time.Second       // how long to wait for a response
 	metadataFastEvery = 150 * time.Millisecond // the interval while clients wait for a leader
@@ -34,10 +34,12 @@ const (
 
 // metadataPoller sends Metadata requests to one cluster regularly, and passes the brokers and the partition leaders on to its subscribers.
 //
-// Kafka can't report only what has changed. So most polls request only the brokers, and the urgent topics, whose new leaders nothing else
-// would reveal in time. For the other topics, the Fetch responses report new leaders, and a leader that becomes unreachable disappears from
-// the list of brokers. After either event the poller requests all topics. Otherwise it requests all topics at the interval of
-// [active.ScanInterval], which for up to 250 partitions means at every poll.
+// Kafka can't report only what has changed, so a request for all topics is costly. The poller sends one at the interval of
+// [active.ScanInterval], which for up to 250 partitions means at every poll. It also sends one when a Fetch response has reported a new
+// leader, or when the list of brokers has changed.
+//
+// The polls in between request only the brokers and the subscribers' urgent topics. A topic is urgent if only a poll can detect its new
+// leaders in time.
 type metadataPoller struct {
 	cl             *kgo.Client
 	subscribers    []*metadataSubscriber // They share each request. None may be added once the poller runs.

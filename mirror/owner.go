@@ -64,25 +64,25 @@ func (w *Owner) Owned() []int32 { return w.member.Owned() }
 // missed.
 func (w *Owner) Changes() <-chan struct{} { return w.member.Changes() }
 
-// Healthy reports whether the group has confirmed this member within 0.8 of the
-// session timeout.
+// Healthy reports whether the instances' consumer group has acknowledged a heartbeat of this instance within the last 0.8 session timeouts.
+// The margin lets the instance give up its partitions before the group assigns them to another instance.
 func (w *Owner) Healthy() bool { return w.member.Healthy() }
 
 // Deadline returns when ownership ends unless the group confirms this instance again. It is zero before the first
 // confirmation.
 func (w *Owner) Deadline() time.Time { return w.member.Deadline() }
 
-// Fenced tells the Owner that Kafka has fenced a write to ledger partition n. The partition counts as owned again only when a later
-// heartbeat confirms the assignment. That can happen if the fencing was caused by a former owner's last attempt to write, or by a
-// transaction that had timed out.
+// Fenced tells the Owner that Kafka has fenced a write to ledger partition n. The partition then no longer counts as owned, until a later
+// heartbeat confirms that it is still assigned to this instance. Even the rightful owner can be fenced, by a former owner's last attempt to
+// write or by a transaction's timeout.
 func (w *Owner) Fenced(n int32) { w.member.Fenced(n) }
 
 // Stay makes Run end without leaving the group, if membership is static. The next Owner with the same InstanceID then
 // continues at once.
 func (w *Owner) Stay() { w.member.Stay() }
 
-// Run takes part in the group until ctx ends. Then it releases its partitions and leaves the group. It returns only errors that a retry
-// can't resolve.
+// Run keeps this instance in the consumer group [Group] until ctx ends. Then it releases the instance's ledger partitions and leaves the
+// group. It returns only errors that a retry can't resolve.
 func (w *Owner) Run(ctx context.Context) error { return w.member.Run(ctx) }
 
 // HandsOver reports whether ledger partition n is about to go to another instance.
@@ -99,8 +99,9 @@ func (m *Manager) followAssignment(ctx context.Context) error {
 	var soon <-chan time.Time
 	for {
 		changed := m.owner.Changes()
-		// Lost ledger partitions are dropped together, before any new one is acquired. A fenced ledger partition can be acquired again only
-		// after its mirrored partitions have ended.
+		// A ledger partition is lost if it is no longer assigned to this instance, or if Kafka has fenced a write to it. All lost ones are
+		// dropped before any is acquired. The reason is that a fenced one may be acquired again only after the mirroring that depends on it
+		// has stopped.
 		owns := m.owner.Owned()
 		m.acquirer.Cancel(func(n int32) bool { return !slices.Contains(owns, n) })
 		if lost := m.owned.Lost(owns); len(lost) > 0 {
@@ -140,8 +141,8 @@ func (m *Manager) followAssignment(ctx context.Context) error {
 	}
 }
 
-// acquireNonEmpty begins to acquire those ledger partitions in owns that store the state of a mirrored partition, or soon will. It returns
-// the empty ledger partitions, which can be acquired later.
+// acquireNonEmpty begins to make this instance the writer of the given ledger partitions. It handles only those that store the state of a
+// mirrored partition, or soon will. It returns the remaining, empty ones, which can be acquired later.
 func (m *Manager) acquireNonEmpty(ctx context.Context, owns []int32) (empty []int32) {
 	var used [ledger.Partitions]bool
 	missing := slices.DeleteFunc(slices.Clone(owns), m.owned.Has)
@@ -165,7 +166,8 @@ func (m *Manager) acquireNonEmpty(ctx context.Context, owns []int32) (empty []in
 	return empty
 }
 
-// dropLost ends the mirrored partitions that belong to lost ledger partitions. It writes nothing to the ledger.
+// dropLost is called with ledger partitions that this instance no longer owns. It stops mirroring every partition whose state is stored in
+// one of them. It writes nothing to the ledger.
 func (m *Manager) dropLost(ctx context.Context, lps map[int32]bool) {
 	m.owned.Forget(lps)
 	var wg sync.WaitGroup
@@ -176,8 +178,8 @@ func (m *Manager) dropLost(ctx context.Context, lps map[int32]bool) {
 	m.owned.MarkEnded(lps)
 }
 
-// release is called before ledger partitions go to another instance. It ends the mirrored partitions that belong to them, and writes their
-// last checkpoints.
+// release is called before ledger partitions go to another instance. It stops mirroring every partition whose state is stored in one of
+// them, and writes the last mirroring positions to the ledger.
 func (m *Manager) release(ctx context.Context, lps []int32) {
 	set := map[int32]bool{}
 	for _, n := range lps {

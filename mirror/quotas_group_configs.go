@@ -22,14 +22,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
 )
 
-// This file connects the manager to package entities, which mirrors group configs and client quotas.
+// This file connects [Manager], which runs an instance's mirrors, to package entities, which copies group configs and client quotas.
 
 // QuotaOptions are a mirror's settings for client quotas.
 type QuotaOptions struct {
 	Copy    bool             // if false, quotas are only compared
 	Exclude []*regexp.Regexp // matches the principals whose quotas are left out
-	// SourceUser and User are the names of Lockstep's users on the source and on the destination. Sure is true if the destination's brokers
-	// can't map User to another name. Default quotas are copied only if Sure is true.
+	// SourceUser and User are the names of Lockstep's users on the source and on the destination. Sure is true if User is certain to be
+	// Lockstep's principal on the destination, because the brokers can't map it to another name. Default quotas could throttle Lockstep
+	// itself, so they are copied only if Sure is true.
 	SourceUser, User string
 	Sure             bool
 }
@@ -40,7 +41,8 @@ type Gap struct {
 	Cause, Remedy string
 	// Denied is "source" or "destination" if Lockstep's user lacks a right on that cluster. Remedy is empty in that case.
 	Denied string
-	// Fault is true if Lockstep is configured to copy the missing config or quota.
+	// Fault is true if Lockstep is configured to copy the config or quota, and so should have prevented the gap. It is false if Lockstep
+	// only compares the clusters.
 	Fault bool
 }
 
@@ -92,11 +94,11 @@ func groupConfigs(selects func(string) bool, keys ConfigFilter) *entities.Kind {
 	return entities.Groups(func(name string) bool { return name != Group && !ledger.IsDrillTopic(name) && selects(name) }, keys.rules())
 }
 
-// clientConfigSync copies either group configs or client quotas from the source to the destination, and keeps them in sync. It implements
-// [failover.EntitySyncer].
+// clientConfigSync keeps one kind of client setting in sync from the source to the destination. A mirror has one for group configs and one
+// for client quotas. It implements [failover.EntitySyncer].
 //
-// A mirror and its waves select the same groups and quotas. So each sync is done for the whole mirror, as with ACLs. Otherwise each wave
-// would mistake the other waves' copies for values that were set on the destination.
+// These settings are not divided among a mirror's waves. Like ACLs, they are synced once for the mirror and all its waves. Otherwise each
+// wave would mistake the other waves' copies for values that were set on the destination.
 type clientConfigSync struct {
 	name lossnote.Kind
 	kind func() *entities.Kind // called once for each sync
@@ -117,9 +119,9 @@ func (s *runningMirror) newClientConfigSyncs() (all []failover.EntitySyncer) {
 	return all
 }
 
-// sourceOwnsConfigs reports whether the source's values of the clients' configs take precedence. They do while any of the mirror's topics
-// is still mirrored. Afterwards the configs belong to the clients on the destination, like the configs of a topic that has failed over. So
-// of two mirrors in opposite directions, only the mirror that copies records also copies these configs.
+// sourceOwnsConfigs reports whether group configs and client quotas must still be copied from the source. That is the case while any of the
+// mirror's topics is still mirrored. Afterwards the clients use the destination, and the values there must not be overwritten. So these
+// settings are always copied in the same direction as the records.
 func (s *runningMirror) sourceOwnsConfigs() bool {
 	view := s.m.opts.View
 	from := s.sourceID()
@@ -128,7 +130,8 @@ func (s *runningMirror) sourceOwnsConfigs() bool {
 	})
 }
 
-// anySourceOwnsConfigs reports whether sourceOwnsConfigs is true for the mirror or for any of its waves.
+// anySourceOwnsConfigs reports whether group configs and client quotas must still be copied from the source. That is the case while the
+// mirror or any of its waves still mirrors a topic.
 func (c *sharedSource) anySourceOwnsConfigs() bool {
 	return slices.ContainsFunc(c.parts, (*runningMirror).sourceOwnsConfigs)
 }
@@ -156,7 +159,7 @@ func anyMirrored(view *ledger.View, counts func(*ledger.PartitionState) bool) (f
 		case view.FailoverDue(p):
 			// A switch has moved the clients for good, and the partition is about to fail over.
 		case ledger.IsDrillTopic(p.Topic):
-			// A drill's topic says nothing about where the clients are.
+			// A drill's stand-in topic doesn't count, because it can be mirrored even after all real topics have failed over.
 		default:
 			found = counts(r)
 		}
@@ -170,15 +173,17 @@ const configSyncTimeout = time.Minute
 func (e *clientConfigSync) Kind() string { return string(e.name) }
 
 // Follow syncs the group configs or quotas after each sync of the topics. It also syncs when a switch becomes ARMED, so that nothing is
-// left to do while the fronts make requests wait. Only the instance that syncs the whole mirror's ACLs does this work.
+// left to do while the fronts make requests wait. Only one instance does this work: the owner of the ledger partition that stores the
+// mirror's ACLs.
 //
-// For a wave, Follow syncs nothing. An earlier release may have stored in the ledger that the wave's source has lost configs, and Follow
-// only deletes that entry.
+// For a wave, Follow syncs nothing. It only deletes the wave's ledger entry about configs that have vanished from the source. An earlier
+// release may have written such an entry.
 func (e *clientConfigSync) Follow(ctx context.Context) {
 	s, view := e.s, e.s.m.opts.View
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	// topicsSynced is the time of the newest sync of the topics that this loop has handled. synced is when this loop's newest sync began.
+	// Each sync of the topics triggers a sync of the configs. topicsSynced is the time of the last such trigger. synced is when the last
+	// sync of the configs began.
 	var topicsSynced, synced time.Time
 	var served int64
 	var logged string
@@ -232,8 +237,8 @@ func (e *clientConfigSync) syncAndWarn(ctx context.Context, shouldSync bool, log
 	if shouldSync {
 		gaps, err = e.sync(ctx, true)
 	} else {
-		// Either this is a wave, whose configs the whole mirror syncs, or the clients already use the copies. So the ledger no longer needs
-		// to say that copies are kept after a loss on the source.
+		// Nothing is synced, because e belongs to a wave or because the clients already use the destination. The ledger may still say that
+		// the destination keeps configs that have vanished from the source. That entry is obsolete, so clear it.
 		err = e.s.storeKept(ctx, e.name, 0, "")
 	}
 	if errors.Is(ctx.Err(), context.Canceled) {
@@ -265,8 +270,8 @@ func (e *clientConfigSync) syncAndWarn(ctx context.Context, shouldSync bool, log
 	return text
 }
 
-// sync makes the destination's values match the source's. regular is true for the regular sync, which only one instance runs. Any other
-// call writes only if a value has to change.
+// sync makes the destination's group configs or quotas match the source's. regular is true for the periodic sync, which only one instance
+// runs. The periodic sync updates the ledger even if no value has to change. Any other call writes nothing in that case.
 func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.Gap, error) {
 	if err := e.lock.Acquire(ctx); err != nil {
 		return nil, err
@@ -291,11 +296,12 @@ func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.G
 	}
 	switch {
 	case d.NotCompared:
-		return d.Gaps, nil // Nothing could be compared, and the gaps say why.
+		return d.Gaps, nil // Nothing could be compared, and d.Gaps holds the reason.
 	case d.Changes == 0 && !regular:
 		return d.Gaps, nil // No value has to change, so updating the ledger is left to the regular sync.
 	case d.Changes > 0 && !s.anySourceOwnsConfigs():
-		// The last topic has failed over meanwhile. Changes would overwrite configs that now belong to the clients on the destination.
+		// All of the mirror's topics have failed over meanwhile, so the clients now use the destination. The values that they set there
+		// must not be overwritten.
 		return d.Gaps, nil
 	}
 
@@ -313,8 +319,8 @@ func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.G
 	return d.Gaps, err
 }
 
-// mirrorsBack reports whether the source's own Lockstep, whose ledger is theirs, still mirrors a topic from this cluster. It is the
-// counterpart of sourceOwnsConfigs for the opposite direction.
+// mirrorsBack reports whether any topic is still mirrored in the opposite direction, from this cluster to the source. The argument is the
+// source's ledger.
 func (s *runningMirror) mirrorsBack(theirs *ledger.View) bool {
 	self := s.m.clusterID()
 	return anyMirrored(theirs, func(r *ledger.PartitionState) bool {

@@ -19,8 +19,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// partitionPlan says how this instance should run one of its partitions. The partition either copies records from a topic of the source, or
-// is idle and only obeys commands. A partition that runs differently from its plan is restarted.
+// partitionPlan says how this instance should handle a partition that it owns. The partition either copies records from a topic of the
+// source, or is idle. An idle partition copies nothing, but still carries out an operator's commands, such as a failover. When a
+// partition's plan changes, the partition is restarted.
 type partitionPlan struct {
 	topic *topics.Topic // nil if the partition is known only from the ledger
 	idle  bool          // the partition obeys commands but copies nothing
@@ -92,7 +93,8 @@ func (s *runningMirror) plan(st *topics.State, topic string, p int32, e *ledger.
 	if !topics.Begun(e) || e.Record.Mirror != s.o.Name {
 		return partitionPlan{}, false
 	}
-	// The partition runs without copying, because a failover must work while the source is down.
+	// The partition can't be copied now, for example because the source is down. It is still added to the engine as idle, so that it can be
+	// failed over.
 	return partitionPlan{idle: true}, true
 }
 
@@ -114,7 +116,8 @@ func (s *runningMirror) canCopy(st *topics.State, t *topics.Topic, topic string,
 	return !s.m.local.IsEarlierTopic(t, e.Record) // The sync's result must not describe an earlier, deleted topic of the same name.
 }
 
-// reconcile starts and stops partitions until they match the plans.
+// reconcile makes the engine run exactly the partitions that this instance should handle for the mirror, as listed by
+// [runningMirror.plans]. It adds the missing ones, removes the others, and restarts those whose settings have changed.
 func (s *runningMirror) reconcile(ctx context.Context) error {
 	want := s.plans()
 	var g errgroup.Group
@@ -174,10 +177,10 @@ func (s *runningMirror) reconcile(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// A starting partition needs a goroutine and some requests, which is several times what it needs later. So only startAtOnce partitions
-// start at a time.
+// A partition takes several times more resources while it starts than afterwards, because it needs a goroutine and some requests. So only
+// startAtOnce partitions start at a time.
 //
-// Stuck partitions must not block the others, so that limit doubles whenever no partition has been admitted for startStallTimeout. For a
+// Stuck partitions must not block the others. So the limit doubles whenever no partition has been admitted for startStallTimeout. For a
 // partition that is copied for the first time, the longer firstCopyStallTimeout applies. Nobody depends on such a copy yet, and a
 // destination needs seconds to create thousands of logs.
 const (
@@ -188,7 +191,8 @@ const (
 )
 
 // startLimiter limits how many partitions start mirroring at the same time, because a starting partition needs far more resources than a
-// running one. The limit doubles when the starting partitions are stuck.
+// running one. Partitions that are stuck while starting must not block the rest for ever. So the limit doubles if no partition has been
+// admitted for a while.
 type startLimiter struct {
 	working func() int
 
@@ -266,7 +270,8 @@ func (s *runningMirror) startPartitions(
 	}
 }
 
-// addIdle runs a partition that is known only from the ledger. The partition copies nothing.
+// addIdle adds a partition to an engine without copying any records, so that the partition can still be failed over. It is for partitions
+// that are known only from the ledger, as when the source is down.
 func (m *Manager) addIdle(e *engine.Engine, k partkey.Key, isCompacted compactedLookup) error {
 	c, err := isCompacted(k.Topic)
 	if err != nil {
@@ -307,8 +312,8 @@ func (m *Manager) mirrorNames() map[string]bool {
 	return names
 }
 
-// outlivesMirror reports whether a partition must still run although its mirror is no longer configured, so that it can be failed over.
-// names holds the configured mirrors.
+// outlivesMirror reports whether a partition must stay in an engine although its mirror has been removed from the configuration. Such a
+// partition stays so that an operator can still fail it over. names holds the configured mirrors.
 func (m *Manager) outlivesMirror(e *ledger.Partition, names map[string]bool) bool {
 	switch {
 	case !topics.Begun(e):
@@ -321,8 +326,9 @@ func (m *Manager) outlivesMirror(e *ledger.Partition, names map[string]bool) boo
 	return !m.local.BeingRemoved(e.Topic) // A partition whose ledger entries are being removed must not run.
 }
 
-// reconcileRemoved runs the partitions of mirrors that are no longer configured. These partitions can then still fail over, and their
-// STOPPED logs are still checked for lost records after a leader election (H4). It reports whether all of these partitions run.
+// reconcileRemoved adds the partitions of mirrors that are no longer configured to m.removedEngine, which copies nothing. That engine can
+// still fail them over. After a failover, it also checks whether a leader election has lost records (H4). The result is true if all such
+// partitions have been added.
 func (m *Manager) reconcileRemoved(ctx context.Context) (all bool) {
 	names := m.mirrorNames()
 	want := map[partkey.Key]bool{}
@@ -365,8 +371,8 @@ func (m *Manager) engines() []*engine.Engine {
 	return out
 }
 
-// endPartitions ends the partitions that belong to the given ledger partitions, and
-// writes their last checkpoints together.
+// endPartitions stops mirroring every partition whose state is stored in one of the ledger partitions lps. Then it writes the last
+// mirroring positions to the ledger together.
 func (m *Manager) endPartitions(ctx context.Context, e *engine.Engine, lps map[int32]bool) {
 	var g errgroup.Group
 	g.SetLimit(endAtOnce)
@@ -388,7 +394,7 @@ func (m *Manager) endPartitions(ctx context.Context, e *engine.Engine, lps map[i
 	m.saveLastCheckpoints(ctx, last)
 }
 
-// endAtOnce is how many partitions are ended at the same time.
+// endAtOnce is how many partitions are removed from an engine concurrently.
 const endAtOnce = 16
 
 // stateWithTopicID returns the partition's next state for the ledger, with the destination topic's id filled in. It returns nil if nothing
@@ -409,18 +415,18 @@ func (s *runningMirror) stateWithTopicID(k partkey.Key, t *topics.Topic) (*ledge
 	return r, nil
 }
 
-// releaseTime is how long an ending partition may take to finish its writes in flight.
+// releaseTime is how long an instance waits for a partition's writes in flight when it stops mirroring the partition.
 const releaseTime = 3 * time.Second
 
-// endPartition ends a partition and writes its last checkpoint.
+// endPartition stops mirroring a partition on this instance, and writes its last mirroring position to the ledger.
 func (m *Manager) endPartition(ctx context.Context, e *engine.Engine, k partkey.Key) {
 	if cp, ok := m.removePartition(ctx, e, k.Topic, k.Partition); ok {
 		m.saveLastCheckpoints(ctx, []ledger.Checkpoint{cp})
 	}
 }
 
-// removePartition ends a partition. ok reports that the caller must write its last
-// checkpoint.
+// removePartition stops mirroring a partition on this instance. cp is the partition's last mirroring position. If ok is true, the caller
+// must write cp to the ledger.
 func (m *Manager) removePartition(ctx context.Context, e *engine.Engine, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
 	defer cancel()
@@ -428,7 +434,7 @@ func (m *Manager) removePartition(ctx context.Context, e *engine.Engine, topic s
 	return cp, ok && !m.local.BeingRemoved(topic) && m.owned.Has(ledger.PartitionOf(topic, partition))
 }
 
-// saveLastCheckpoints writes to the ledger the checkpoints of partitions that have ended.
+// saveLastCheckpoints writes to the ledger the last positions of partitions that this instance has stopped mirroring.
 func (m *Manager) saveLastCheckpoints(ctx context.Context, cps []ledger.Checkpoint) {
 	if len(cps) == 0 {
 		return

@@ -50,8 +50,9 @@ func (m *Manager) watchLedger(ctx context.Context) error {
 	return nil
 }
 
-// planInputs is a snapshot of the facts that decide which partitions this instance should run, and of which partitions it does run. It
-// leaves out the partitions' ledger entries. While the snapshot stays the same, the running partitions need not be checked again.
+// planInputs is a snapshot of two things: the facts that decide which partitions this instance should mirror, and the set of partitions
+// that its engines have. It leaves out the partitions' ledger entries. While the snapshot stays the same, the engines' partitions need not
+// be checked again.
 type planInputs struct {
 	mine            [ledger.Partitions]bool
 	runningVersions []active.Cursor
@@ -82,8 +83,9 @@ func (x *planInputs) equal(now *planInputs) bool {
 		maps.Equal(x.leaving, now.leaving) && reflect.DeepEqual(x.deletions, now.deletions)
 }
 
-// checkPlans compares all partitions with their plans. It skips the comparison if the inputs still equal checked, which are the inputs of
-// the last successful comparison. It returns the current inputs if all partitions run as planned, and otherwise nil.
+// checkPlans checks that each engine has the partitions that it should have, and triggers a correction if not. If all is right, it returns
+// a snapshot of the facts on which the check rests. Otherwise it returns nil. The caller passes the result to the next call, which skips
+// the check if the facts have not changed.
 func (m *Manager) checkPlans(ctx context.Context, checked *planInputs) *planInputs {
 	now := m.planInputs()
 	if checked.equal(now) {
@@ -101,8 +103,9 @@ func (m *Manager) checkPlans(ctx context.Context, checked *planInputs) *planInpu
 	return now
 }
 
-// audit searches for pending work whose wake-up was missed. checked holds the inputs of the last successful [Manager.checkPlans]. audit
-// returns checked unchanged, or nil if the partitions must be checked again. It also returns the number of partitions in the ledger.
+// audit searches for pending work whose wake-up was missed. Its last argument is the previous result of [Manager.checkPlans], which lets
+// that method skip its next check. audit returns the same value, or nil if the next check must not be skipped. It also returns the number
+// of partitions in the ledger.
 func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, checked *planInputs) (_ *planInputs, partitions int) {
 	var missed []engine.MissedWakeUp
 	for _, e := range m.engines() {
@@ -111,8 +114,8 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, checked *p
 	m.opts.View.Each(func(*ledger.Partition) { partitions++ })
 	stale := checked != nil && slices.ContainsFunc(m.mirrors, (*runningMirror).needsReconcile)
 	if !m.handleLedgerChanges(ctx, feed) {
-		// The checks above may have seen ledger changes that are not handled yet. The feed contains all such changes by now, so they are
-		// handled first.
+		// The work found above may come from recent ledger changes, and not from a missed wake-up. So these changes are handled before
+		// anything is logged as missed. If they require a partition to be started or stopped, the last check is outdated.
 		checked = nil
 	}
 	if stale && checked.equal(m.planInputs()) {
@@ -127,7 +130,8 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, checked *p
 	return checked, partitions
 }
 
-// handleLedgerChanges handles the partitions whose ledger entries have changed. It reports whether all of them run as planned.
+// handleLedgerChanges reacts to the partitions whose ledger entries have changed. It returns true if none of these partitions has to be
+// added to an engine, removed or restarted.
 func (m *Manager) handleLedgerChanges(ctx context.Context, feed *ledger.ChangeFeed) (fit bool) {
 	mine := m.owned.Mine()
 	names := m.mirrorNames()
@@ -166,15 +170,17 @@ func (m *Manager) handleLedgerChanges(ctx context.Context, feed *ledger.ChangeFe
 	return fit && !reconcileRemoved
 }
 
-// hasCommand reports whether the ledger has a command for a partition of this mirror. If the partition has no state in the ledger, only a
-// sync of the topics carries out the command.
+// hasCommand reports whether the ledger has a command, such as a failback, for a partition of this mirror. The caller needs this for
+// partitions that have no state in the ledger. No engine handles these, so the caller must trigger a sync of the source's topics to carry
+// the command out.
 func (s *runningMirror) hasCommand(k partkey.Key) bool {
 	c := s.m.opts.View.Command(k.Topic, k.Partition)
 	return c != nil && c.Mirror == s.o.Name
 }
 
-// foundByOtherInstance reports whether another instance has found a partition on the source that this instance has not found yet. The
-// partition's topic is not mirrored until every instance has stored the states of its own partitions in the ledger.
+// foundByOtherInstance reports whether another instance has discovered a source partition that this instance doesn't know yet. This
+// instance should then list the source's topics at once. Mirroring of a new topic begins only after every instance has registered its share
+// of the partitions in the ledger.
 func (s *runningMirror) foundByOtherInstance(e *ledger.Partition) bool {
 	if e.Record == nil || e.Record.Mirror != s.o.Name || topics.Begun(e) {
 		return false
@@ -183,7 +189,8 @@ func (s *runningMirror) foundByOtherInstance(e *ledger.Partition) bool {
 	return t == nil || int(e.Partition) >= len(t.Source.Partitions)
 }
 
-// differsFromPlan reports whether a partition runs differently from its plan. p is nil if the partition is not running.
+// differsFromPlan reports whether a partition has to be added to the engine, removed from it, or restarted with other settings. p is nil if
+// the engine doesn't have the partition.
 func (s *runningMirror) differsFromPlan(k partkey.Key, e *ledger.Partition, p *engine.Partition, mine [ledger.Partitions]bool) bool {
 	w, ok := s.plan(s.topics.State(), k.Topic, k.Partition, e)
 	if !ok || !mine[ledgerPartitionOf(k.Topic, k.Partition, e)] {
@@ -195,7 +202,7 @@ func (s *runningMirror) differsFromPlan(k partkey.Key, e *ledger.Partition, p *e
 // ledgerScanPause limits how often the changes of a busy ledger are handled.
 const ledgerScanPause = 50 * time.Millisecond
 
-// needsReconcile reports whether any partition differs from its plan.
+// needsReconcile reports whether any partition has to be added to the engine, removed from it, or restarted with other settings.
 func (s *runningMirror) needsReconcile() (stale bool) {
 	n := 0
 	s.eachPlan(func(k partkey.Key, w partitionPlan) bool {

@@ -37,12 +37,14 @@ const retentionEvery = 30 * time.Second
 // deleted while the source still has them. It needs only the ledger and the brokers, so every instance has the result for all partitions,
 // even after a restart.
 type retentionMonitor struct {
-	s            *runningMirror
-	wake         jobs.WakeChan
-	rounds       jobs.Rounds
-	gauge        *prometheus.GaugeVec
-	copyStarts   map[partkey.Key]copyStart
-	losses       map[partkey.Key]retentionLoss // An entry stays while a cluster can't be queried.
+	s          *runningMirror
+	wake       jobs.WakeChan
+	rounds     jobs.Rounds
+	gauge      *prometheus.GaugeVec
+	copyStarts map[partkey.Key]copyStart
+	// losses holds, for each partition, the offsets that the destination has deleted and the source still has. An entry stays unchanged
+	// while a cluster can't be queried.
+	losses       map[partkey.Key]retentionLoss
 	published    map[string]topicLoss
 	sourceStarts map[partkey.Key]sourceStart
 	oldest       atomic.Pointer[retentionResult]
@@ -50,17 +52,17 @@ type retentionMonitor struct {
 	sweeper fillerSweeper // runs in the same loop, because it needs the same log starts
 }
 
-// copyStart is the source offset below which the destination has deleted the records of a partition's copy. It is compared with the
-// source's log start to find records that were deleted too early.
+// copyStart says where a partition's copy begins, as an offset of the source. The destination has deleted the records below that offset. If
+// the source's log starts lower, the copy lacks records that the source still has.
 type copyStart struct {
 	key     logStartKey // zero if the result must not be reused
 	deleted int64       // the source offset at which the deleted records end
 	exact   bool        // if false, a hole may begin below deleted
 }
 
-// logStartKey is a cache key for results about the start of a partition's log on the destination. The key changes when the log start moves,
-// when the log's history is replaced (lineage), or when a new range of the log begins (gen). A cached result stays valid while the key is
-// unchanged.
+// logStartKey is a cache key for work that depends on where a copy's log starts, such as finding its first visible record. It holds the log
+// start offset and two values from the ledger. lineage changes when the copy is replaced, and gen changes when Lockstep truncates the copy
+// or resumes it after a fault. A cached result stays valid while the key is unchanged.
 type logStartKey struct {
 	start   int64 // as the broker counts offsets
 	lineage string
@@ -68,14 +70,16 @@ type logStartKey struct {
 }
 
 // sourceStart is a cached log start offset of a source partition. It saves requests when the log starts of both clusters are compared. It
-// is valid only while the copy's lineage, which identifies the history of its log, stays the same.
+// also holds the id of the copy's history (lineage). If that id changes, the copy may come from a different source log, so the cached
+// offset is ignored.
 type sourceStart struct {
 	lineage string
 	offset  int64
 }
 
-// topicLoss counts, over all partitions of a topic, the offsets that the destination has deleted while the source still has them. It feeds
-// the metric and the warning about retention.
+// topicLoss counts, over all partitions of a topic, the offsets that the destination has deleted while the source still has them. The field
+// expired counts the harmless ones, which are past the source's own retention too. The field kept counts the rest. The counts feed the
+// metric and the warning about retention.
 type topicLoss struct {
 	kept, expired int64
 	partitions    int   // how many partitions lack offsets that the source keeps
@@ -106,7 +110,8 @@ func (s *runningMirror) monitorRetention(ctx context.Context) error {
 	s.retention.Store(w)
 	every := min(s.o.Refresh, retentionEvery)
 	for ctx.Err() == nil {
-		// The first sync of the topics after the instance has started ends the first pause early.
+		// A new instance can compare nothing until it has synced the topics once. So the wait below ends early when that first sync is
+		// done.
 		synced := s.topics.FirstSyncDone()
 		began := time.Now()
 		err := w.compare(ctx)
@@ -125,11 +130,12 @@ func (s *runningMirror) monitorRetention(ctx context.Context) error {
 	return nil
 }
 
-// retentionWait is how long a failover waits for a fresh comparison of the log starts.
+// retentionWait is how long a failover waits for a fresh comparison of both clusters' log starts. The failover's report uses the comparison
+// to warn of old records that only the source still has.
 const retentionWait = 2 * time.Second
 
-// refreshRetention brings the warnings about retention up to date for a failover's report. If that fails or takes too long, the previous
-// comparison stays in use.
+// refreshRetention compares both clusters' log starts now. A failover's report can then warn of old records that only the source still has.
+// If the comparison fails or takes too long, the previous result stays in use.
 func (s *runningMirror) refreshRetention(ctx context.Context) {
 	if w := s.retention.Load(); w != nil {
 		ctx, cancel := context.WithTimeout(ctx, retentionWait)
@@ -183,7 +189,9 @@ func (w *retentionMonitor) compare(ctx context.Context) error {
 			Key: k, start: w.copyStarts[k], from: beginnote.Of(w.s.m.opts.View, e.Record), end: topics.MirroredEnd(e),
 			src: t.Configs.Retention(), dst: t.Dest.Configs.Retention(), tiered: t.Configs.Tiered() || t.Dest.Configs.Tiered(),
 		}
-		if x.start.deleted < e.Log.Start { // A failback may have taken over a log that began at a higher offset than the source's.
+		if x.start.deleted < e.Log.Start {
+			// The copy may never have had the source's oldest records. That happens if a failback has kept an existing log that began at a
+			// higher offset. These records count as deleted too.
 			x.start = copyStart{deleted: e.Log.Start}
 		}
 		known := w.sourceStarts[k]
@@ -208,7 +216,8 @@ func (w *retentionMonitor) compare(ctx context.Context) error {
 	return errors.Join(err, sourceErr)
 }
 
-// compareWithSource returns a loss, which may be empty, for each partition for which the source has responded.
+// compareWithSource checks whether the source still has the oldest offsets that the copies in gaps lack. For each partition, it returns the
+// range of offsets that only the source has, which may be empty. A partition is left out if the source has not responded.
 func (w *retentionMonitor) compareWithSource(
 	ctx context.Context,
 	parts map[partkey.Key]*ledger.Partition,
@@ -253,7 +262,8 @@ func (w *retentionMonitor) compareWithSource(
 	return losses, cmp.Or(starts.ErrExceptRetriable(), err)
 }
 
-// readCopyStarts updates w.copyStarts. It returns the partitions for which the update has succeeded, and the destination's log starts.
+// readCopyStarts finds out at which source offset each copy begins, and stores that in w.copyStarts. It returns the partitions for which
+// this has succeeded. It also returns the copies' log start offsets as the destination's brokers report them.
 func (w *retentionMonitor) readCopyStarts(
 	ctx context.Context,
 	parts map[partkey.Key]*ledger.Partition,
@@ -273,7 +283,7 @@ func (w *retentionMonitor) readCopyStarts(
 		case key.start == 0:
 			delete(w.copyStarts, k)
 		case topics.MirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil:
-			// Nothing has been mirrored above the log start, so the source is empty too.
+			// Mirroring has not advanced beyond the offset at which the copy begins. So the copy has no deleted records to compare.
 			delete(w.copyStarts, k)
 		case key.start <= e.Log.Spans[0].PStart:
 			// The deleted records lay before the mirrored part of the log, as the empty records of a fill do.
@@ -299,10 +309,11 @@ func (w *retentionMonitor) readCopyStarts(
 	return read, starts, failed
 }
 
-// deletedUpTo returns the offset below which a copy's records were deleted. first is the offset of the first remaining record. The result
-// is lower than first if the deletion ended inside a hole, because the rest of the hole was not deleted.
+// deletedUpTo returns the source offset up to which a copy was deleted. Normally that is first, the offset of the first remaining record.
+// But if the deletion ended inside a hole before that record, deletedUpTo returns this lower offset.
 func (w *retentionMonitor) deletedUpTo(e *ledger.Partition, physicalStart, first int64) int64 {
-	// The ledger may store where a deletion has ended. If that entry is missing, the loss only looks larger than it is.
+	// The ledger may store the offset at which the last deletion ended. Without that offset, the result is first. That can only overstate
+	// how much was deleted.
 	trim, _ := trimnote.Subject.Get(w.s.m.opts.View, e.Record.Key())
 	return min(first, trim.Start(e.Record, physicalStart, first))
 }
@@ -354,7 +365,9 @@ func (w *retentionMonitor) publish() {
 	sums := map[string]topicLoss{}
 	for k, l := range w.losses {
 		sum := sums[k.Topic]
-		if l.uncertain { // The loss is probably normal, so only a switch's report mentions it.
+		if l.uncertain {
+			// It could not be determined whether the source's own retention covers these offsets. It probably does, so they count as
+			// expired here. Only a switch's report mentions the doubt.
 			l.kept = l.to
 		}
 		sum.expired += l.kept - l.from
@@ -393,9 +406,10 @@ func (w *retentionMonitor) publish() {
 	w.s.warn("retention", all...)
 }
 
-// pinEmptied stores in the ledger the log starts of this instance's mirrored partitions that retention has emptied. Normally the proxy
-// derives the log start that clients see from the log's first record. Without a stored start, the log start would therefore jump forward if
-// a hole precedes the next record.
+// pinEmptied stores in the ledger the log starts of this instance's mirrored partitions that retention has emptied.
+//
+// Normally the proxy reports the offset of a copy's first record as the log start. In an emptied log, the next record may arrive after a
+// hole. The log start would then jump over that hole, although nothing was deleted. The stored start prevents the jump.
 //
 // Physical offsets (P) are the broker's, and virtual offsets (V) are those that clients see.
 func (w *retentionMonitor) pinEmptied(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.ListedOffsets) error {

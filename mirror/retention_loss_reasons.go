@@ -20,8 +20,8 @@ import (
 // under earlier settings, or on an administrator's command.
 
 // retentionLoss is the range [from, to) of a partition's offsets that the destination has deleted, and that only the source still has. The
-// offsets below kept are past the source's own retention too. Their loss is normal, because brokers delete whole segments and the two logs
-// roll at different offsets.
+// first part, [from, kept), is harmless, because it is past the source's own retention too. The source still has that part only because
+// brokers delete whole segments, and the two logs roll at different offsets.
 type retentionLoss struct {
 	from, kept, to int64
 	// uncertain is true if the loss of the offsets in [kept, to) may be normal too, but the data to confirm that could not be obtained.
@@ -48,8 +48,9 @@ type startGap struct {
 	src, dst  topicrules.Retention
 }
 
-// classifyGaps works out the loss for each gap. A partition is missing from the result if the source has not responded to the lookup of its
-// offset by timestamp.
+// classifyGaps takes partitions whose copies lack their oldest offsets. For each, it works out which of these offsets the source's
+// retention settings would still keep. To do so, it asks the source for the first offset within retention.ms. A partition is left out of
+// the result if the source doesn't respond.
 func (w *retentionMonitor) classifyGaps(ctx context.Context, source *ask.Snapshot, gaps []startGap) (map[partkey.Key]retentionLoss, error) {
 	byAge := map[int64][]partkey.Key{}
 	for _, x := range gaps {
@@ -84,8 +85,10 @@ func (w *retentionMonitor) classifyGaps(ctx context.Context, source *ask.Snapsho
 	return losses, failed
 }
 
-// loss works out which part of the gap is a real loss. young is the source's first offset that is within its retention.ms. size is the
-// copy's size in bytes, and is valid if sized is true. hasRecords reports whether the source has records in a range.
+// loss divides the offsets that the copy lacks into those that are past the source's retention, and those that the copy should still have.
+//
+// The argument young is the source's first offset that is newer than retention.ms. size is the copy's size in bytes, and is valid if sized
+// is true. hasRecords reports whether the source has records in a range.
 func (x startGap) loss(young, size int64, sized bool, hasRecords func(from, to int64) (bool, error)) retentionLoss {
 	to := x.start.deleted
 	l := retentionLoss{from: x.from, kept: min(max(young, x.from), to), to: to}
@@ -107,7 +110,8 @@ func (x startGap) loss(young, size int64, sized bool, hasRecords func(from, to i
 			l.kept = to
 		}
 	}
-	// If the copy is configured to keep less than the source, the operator must be warned in any case.
+	// An uncertain loss causes no warning. But if the copy is configured to keep less than the source, the operator must be warned, so the
+	// loss counts as certain.
 	l.uncertain = l.uncertain && !x.dst.Below(x.src)
 	return l
 }
@@ -140,7 +144,8 @@ func (w *retentionMonitor) copySizes(ctx context.Context, source *ask.Snapshot, 
 	return sizes
 }
 
-// recordSizeFactor is how many times larger a copy's records are assumed to be, at most, than the average record of the original.
+// recordSizeFactor is a safety margin for estimating a copy's size from its number of offsets. Records vary in size, so the copy's
+// remaining records may be up to this many times as large as the source's average record.
 const recordSizeFactor = 2
 
 // effectiveSize estimates the size of a copy's remaining records from the size of its files. After DeleteRecords, the copy's first segment
@@ -188,8 +193,8 @@ func hasRecords(ctx context.Context, cluster *ask.Snapshot, k partkey.Key, from,
 	return false, err
 }
 
-// retentionResult is the result of one comparison of both clusters' log starts. For each partition, it says whether the copy has the oldest
-// records that the source keeps. Partitions whose comparison has failed are missing.
+// retentionResult is the result of one comparison of both clusters' log starts. For each partition, it says whether the copy lacks old
+// records that the source still keeps. The checks before a switch use it. Partitions whose comparison has failed are missing.
 type retentionResult struct {
 	at         time.Time
 	partitions map[partkey.Key]completeness.Oldest
@@ -198,7 +203,8 @@ type retentionResult struct {
 // retentionResultTTL is how long a [retentionResult] stays valid.
 const retentionResultTTL = 4 * retentionEvery
 
-// CompareRetention brings the result of [Manager.Oldest] up to date, unless that takes more than a few seconds.
+// CompareRetention checks again whether a mirror's copies lack old records that the source still keeps. It waits a few seconds at most.
+// [Manager.Oldest] returns the result.
 func (m *Manager) CompareRetention(ctx context.Context, mirror string) {
 	s := m.mirrorByName(mirror)
 	if s != nil {
@@ -206,8 +212,8 @@ func (m *Manager) CompareRetention(ctx context.Context, mirror string) {
 	}
 }
 
-// Oldest reports whether the copies of a mirror's partitions have the oldest records that the source keeps. It sends no request. The caller
-// must not change the result.
+// Oldest returns the result of the last comparison of both clusters' log starts. For each partition of a mirror, the result says whether
+// the copy lacks old records that the source still keeps. Oldest sends no request. The caller must not change the result.
 func (m *Manager) Oldest(mirror string) map[partkey.Key]completeness.Oldest {
 	s := m.mirrorByName(mirror)
 	if s == nil || s.retention.Load() == nil {

@@ -27,7 +27,8 @@ import (
 // the source has deleted and that clients can no longer read.
 type purger struct {
 	s *runningMirror
-	// done holds each log's state at its last purge. In these values, the field start is the log start that clients see, not the broker's.
+	// done holds, for each partition, the log start up to which the records have already been deleted, so that the work isn't repeated.
+	// This log start is the offset that clients see, not the broker's.
 	done map[partkey.Key]logStartKey
 }
 
@@ -44,7 +45,8 @@ func purgeKey(r *ledger.PartitionState) logStartKey {
 	return logStartKey{r.Log.Start, r.Lineage, r.Log.LastGen}
 }
 
-// duePartitions returns the ledger's states of this instance's partitions whose log start has moved since their last purge.
+// duePartitions returns the ledger's states of this instance's partitions that may need a DeleteRecords request. A partition needs one if
+// its log start in the ledger has moved since the last deletion.
 func (x *purger) duePartitions() (states []*ledger.PartitionState, names map[string]bool) {
 	synced := x.s.topics.State().Topics
 	done := map[partkey.Key]logStartKey{}
@@ -60,7 +62,7 @@ func (x *purger) duePartitions() (states []*ledger.PartitionState, names map[str
 		case t == nil || t.Err != nil || t.Dest == nil:
 			// The last sync of the topics has failed for this topic, or has not found it on both clusters.
 		case !t.Dest.Configs.Purgeable():
-			// The topic has a retention of its own, or the brokers accept no DeleteRecords for it.
+			// The topic's retention is limited, and so frees the space anyway. Or the brokers accept no DeleteRecords for the topic.
 		case !topics.Bound(e) || r.Mirror != x.s.o.Name:
 			// The partition has failed over, has yet to be aligned with the source, or belongs to another mirror.
 		case r.State != epoch.StateMirroring || r.Shadow != nil:

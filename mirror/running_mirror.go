@@ -87,7 +87,8 @@ func (s *runningMirror) run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// activeTopics returns the selected topics of which a partition has work to do on this instance. A topic may be listed several times.
+// activeTopics returns the mirror's topics that have a busy partition on this instance, such as a partition with records to copy. A topic
+// may be listed several times.
 func (s *runningMirror) activeTopics() (topics []string) {
 	selected := s.topics.State().Topics
 	for _, p := range s.engine.Active() {

@@ -40,8 +40,9 @@ type emptiedDetector struct {
 // emptiedResult is the cached result of one check for source topics whose records were deleted all at once.
 type emptiedResult struct {
 	checkedAt time.Time
-	topics    map[string]bool // the emptied topics; nil unless there are many of them
-	err       error
+	// topics holds the emptied topics. It is nil if they are too few to suggest an accident (see findEmptied).
+	topics map[string]bool
+	err    error
 }
 
 func newEmptiedDetector(s *runningMirror) *emptiedDetector {
@@ -50,7 +51,8 @@ func newEmptiedDetector(s *runningMirror) *emptiedDetector {
 	return w
 }
 
-// wasEmptied reports whether a topic is one of many that were emptied. Concurrent callers share one result.
+// wasEmptied reports whether a topic is part of a mass deletion, in which the records of many source topics were deleted at once. Such a
+// deletion may be an accident, so the mirror doesn't repeat it on the copy. Concurrent callers share one result.
 func (w *emptiedDetector) wasEmptied(ctx context.Context, topic string) (bool, error) {
 	called := time.Now()
 	var last *emptiedResult
@@ -60,14 +62,15 @@ func (w *emptiedDetector) wasEmptied(ctx context.Context, topic string) (bool, e
 		return false, ctx.Err()
 	}
 
-	// A cached result that the topic was not emptied is never reused. The topic may have been emptied since, and its copy would then lose
-	// its records too. A cached error, or a cached result that the topic was emptied, causes no deletion, and so is reused for a while.
+	// The result false lets the caller delete the same records from the copy. So it must come from a fresh check, because the topic may
+	// have been emptied just now. The result true or an error prevents the deletion, and so can safely be reused for a while.
 	lasting := last.topics[topic] || last.err != nil
 	if last.checkedAt.Before(called) && (!lasting || time.Since(last.checkedAt) > emptiedTimeout+emptiedResultTTL) {
 		last = &emptiedResult{checkedAt: time.Now()}
 		last.topics, last.err = w.findEmptied(ctx)
 		if last.topics != nil {
-			// A client may have deleted the records through a front, which may not have stored that in the ledger yet.
+			// Deletions that a client has requested through a front are deliberate, and don't count. The front stores them in the ledger
+			// after a short delay, so wait and check again.
 			backoff.Sleep(ctx, deletenote.ClientNoteLag)
 			last.topics, last.err = w.findEmptied(ctx)
 		}
@@ -94,9 +97,11 @@ func (w *emptiedDetector) visibleRanges() map[string][]visibleRange {
 	out := map[string][]visibleRange{}
 	view := s.m.opts.View
 	view.Each(func(e *ledger.Partition) {
-		// The partitions of one failback don't begin mirroring at the same moment, and the first few must not be mistaken for all of them.
-		// So partitions that are about to be mirrored are returned too. Such a partition either has a command to mirror, or is STOPPED
-		// while a switch keeps clients from writing to it. A switch does that when the clients have moved to the other cluster.
+		// Include the partitions that are about to fail back, because they don't all begin mirroring at the same moment. Otherwise the
+		// total would be too small, and a few emptied topics would look like a mass deletion.
+		//
+		// A partition is about to fail back in two cases. It has a command to begin mirroring, or a switch blocks writes to it because its
+		// clients have moved to the other cluster.
 		failsBack := e.Record != nil && (view.WritesBlocked(e) || hasMirrorCommand(e))
 		switch {
 		case !topics.Bound(e) && !failsBack:
@@ -127,7 +132,7 @@ func (w *emptiedDetector) visibleRanges() map[string][]visibleRange {
 		if time.Since(deletenote.RecordsDeletedAt(view, topic)) < lossnote.Window {
 			return true // Leave the topic out: a client has lately sent DeleteRecords for it through a front of this Lockstep.
 		}
-		// The same goes for a front of the source's Lockstep, whose ledger is theirs.
+		// Also leave the topic out if the source's ledger shows such a recent DeleteRecords request.
 		return theirs != nil && time.Since(deletenote.RecordsDeletedAt(theirs, topic)) < lossnote.Window
 	})
 	return out

@@ -24,9 +24,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// endpointCache caches what kind of server a mirror's source is: another Lockstep or plain brokers, with or without a ledger. A probe of
-// the source's addresses finds that out. If the source is a Lockstep, the mirror keeps reading that Lockstep's ledger from the first time
-// it needs it.
+// endpointCache caches the result of probing a mirror's source addresses. The addresses belong either to another Lockstep's proxy or to
+// plain brokers. For plain brokers, the cache also says whether their cluster has a ledger. For a proxy, the mirror begins to read the
+// source's ledger at the first need, and then goes on reading it.
 type endpointCache struct {
 	// probeToken holds a token while one caller probes the source, for at most endpointProbeTimeout. The callers that wait meanwhile can
 	// share one result.
@@ -44,8 +44,8 @@ type endpointCache struct {
 // ledgerReadTimeout is how long a read of the source's ledger may take.
 const ledgerReadTimeout = 15 * time.Second
 
-// endpointProbeTimeout is how long a probe of the source's addresses may take. It includes the time to read the ledger of a source whose
-// Lockstep is bypassed.
+// endpointProbeTimeout limits the probe that finds out whether the source's addresses belong to a Lockstep proxy or to plain brokers. If
+// they are plain brokers that have a ledger, the probe also reads that ledger within this time.
 const endpointProbeTimeout = time.Minute
 
 // sourceState returns a partition's state in the source's ledger, as of this call or later. An unreadable ledger is reported as unreadable,
@@ -74,8 +74,9 @@ func (s *runningMirror) sourceStateSince(ctx context.Context, topic string, part
 	return s.lookUpSourceState(now, topic, partition)
 }
 
-// lookUpSourceState looks a partition up in the source's ledger. The ledger must have been read to its end, because a missing entry decides
-// whether the destination's log is truncated or taken over.
+// lookUpSourceState looks a partition up in the source's ledger. The ledger must have been read to its end, because callers conclude from a
+// missing entry that the source's partition is not a copy. That conclusion affects whether the destination's existing records are kept or
+// truncated.
 func (s *runningMirror) lookUpSourceState(v ledger.SyncedView, topic string, partition int32) epoch.SourceRecord {
 	p := v.Partition(topic, partition)
 	r := epochstate.SourceOf(p)
@@ -84,8 +85,9 @@ func (s *runningMirror) lookUpSourceState(v ledger.SyncedView, topic string, par
 	}
 
 	if v.WritesBlocked(p) && r.From == s.m.clusterID() && !movesClientsToPeer(v.Switch(p.Record.Mirror)) {
-		// The source has failed over its copy of this cluster's partition, but that failover must not count yet. The source's switch may
-		// still be given up, and clients would then write to this cluster (W15).
+		// The partition was being mirrored in the opposite direction, from this cluster to the source, and a switch has failed it over
+		// there. That switch may still be given up, and clients would then write to this cluster again. So report the failover as
+		// unfinished (W15).
 		r.State = epoch.StateStopping
 	}
 	r.Opening = v.FailoverDue(p)
@@ -96,9 +98,9 @@ func (s *runningMirror) lookUpSourceState(v ledger.SyncedView, topic string, par
 	return withShownIDs(r, v.TopicIDs(topic), s.m.clusterID(), s.m.opts.View.TopicIDs(topic))
 }
 
-// ledgerIsNew reports whether the source is reached through a Lockstep whose ledger lists no instance. A ledger that was deleted and
-// created again has no partition states until an import or the first instance has restored them. Meanwhile this cluster's original
-// partitions would seem unrelated to the source's copies.
+// ledgerIsNew reports whether the source is reached through a Lockstep proxy, and no instance has registered in the source's ledger yet.
+// Such a ledger may have been deleted and created again. It then lacks all partition states, until an operator imports them or the first
+// instance restores them. So a missing entry doesn't prove that the source's partition was never copied from this cluster.
 func (s *runningMirror) ledgerIsNew(v ledger.SyncedView) bool {
 	s.endpoint.mu.Lock()
 	proxied := s.endpoint.proxied
@@ -106,8 +108,9 @@ func (s *runningMirror) ledgerIsNew(v ledger.SyncedView) bool {
 	return proxied && len(v.Instances()) == 0
 }
 
-// cancelWhenLost returns a context that is cancelled one second after an operator has declared the source lost. The clients then wait for
-// the failover, and a partition can't fail over until its pending request to the source has ended.
+// cancelWhenLost returns a context for requests to the source. Once an operator has declared the source lost, the requests get one more
+// second, and then the context is cancelled. Otherwise a pending request would delay its partition's failover, for which the clients are
+// waiting.
 func (s *runningMirror) cancelWhenLost(ctx context.Context) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
@@ -124,14 +127,15 @@ func (s *runningMirror) cancelWhenLost(ctx context.Context) (_ context.Context, 
 	}
 }
 
-// movesClientsToPeer reports whether a switch of the source's Lockstep is moving the source's clients to this cluster. It is true only if
-// that switch waits for this Lockstep to catch up. If the switch is given up, the clients stay on the source.
+// movesClientsToPeer reports whether st, a switch from the source's ledger, is moving the clients from the source to this cluster, with
+// this cluster's instances taking part. Such a switch waits for this cluster's copy to catch up. If it is given up, the clients stay on the
+// source, and so don't write here.
 func movesClientsToPeer(st ledger.Switch) bool {
-	// st is from the source's ledger, which calls its own cluster the destination. So SideDestination means that the clients are on the
-	// source. A switch that is under way (not settled) then moves them to this cluster.
+	// The source's ledger names the sides from its own point of view: SideDestination is the cluster that stores that ledger, which is this
+	// mirror's source. A switch that is under way (not settled) moves the clients from that side to this cluster.
 	clientsLeave := st.Side == epoch.SideDestination && !st.Settled()
-	// Peer is true if the source's Lockstep runs the switch together with another Lockstep. Leader is set if another Lockstep runs the
-	// switch, and names that Lockstep's cluster.
+	// The instances of both clusters can run a switch together. Peer is then true if the source's instances lead the switch. Leader is set
+	// instead if the other cluster's instances lead it.
 	otherLockstepTakesPart := st.Peer || st.Leader != ""
 	return clientsLeave && otherLockstepTakesPart
 }
@@ -191,9 +195,11 @@ func (s *runningMirror) followLedger() *ledger.View {
 	return theirs.Load().View
 }
 
-// sourceView returns the instance's copy of the source's ledger. It first checks whether the source's addresses belong to a Lockstep,
-// unless that was checked after the time since. If they don't, view is nil, and bare holds the source's topics that are themselves copies.
-// Such topics are being read without their Lockstep.
+// sourceView returns the instance's copy of the source's ledger, if the source's addresses belong to a Lockstep proxy. If they belong to
+// plain brokers, view is nil. bare then holds the source's topics that are themselves copies, which only a proxy can serve with the right
+// offsets.
+//
+// sourceView probes the addresses, unless the last probe is newer than its time argument.
 func (s *runningMirror) sourceView(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error) {
 	l := &s.endpoint
 	select {
@@ -218,8 +224,8 @@ func (s *runningMirror) sourceView(ctx context.Context, since time.Time) (view *
 		l.proxied = e.proxied
 		l.bare = e.bare
 		l.err = err
-		// bypassed is true if the source has a ledger, but is reached without its Lockstep. It stays true after an error, because an error
-		// doesn't show that the ledger is gone.
+		// bypassed is true if the source has a ledger, but the mirror connects directly to its brokers. It stays true after an error,
+		// because an error doesn't show that the ledger is gone.
 		l.bypassed = e.bypassed || (err != nil && l.bypassed)
 		if e.addrs != nil {
 			l.addrs = e.addrs
@@ -259,7 +265,8 @@ func (s *runningMirror) failLoops() {
 	}
 }
 
-// hasBypassedLedger reports whether the last probe found that the source has a ledger, but is reached without its Lockstep.
+// hasBypassedLedger reports whether the source cluster has a ledger, while the mirror connects directly to its brokers instead of through a
+// Lockstep proxy. It uses the cached result, and sends no request.
 func (l *endpointCache) hasBypassedLedger() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -275,18 +282,21 @@ func (l *endpointCache) addresses() []string {
 // endpointInfo is the result of one probe of the source's addresses. It says whether they belong to another Lockstep or to plain brokers,
 // and which of the brokers' topics are themselves copies.
 type endpointInfo struct {
-	addrs    []string // the addresses of the source's brokers
-	proxied  bool     // the addresses belong to a Lockstep
-	bypassed bool     // the addresses belong to plain brokers, but the cluster has a ledger
-	// bare holds the source's topics that are themselves copies, and are reached without their Lockstep.
+	addrs   []string // the addresses of the source's brokers
+	proxied bool     // the addresses belong to a Lockstep
+	// bypassed is true if the cluster has a ledger, but the addresses belong to plain brokers. The mirror then bypasses the Lockstep proxy
+	// that serves the cluster's copies.
+	bypassed bool
+	// bare holds the source's topics that are themselves copies, if the mirror bypasses the proxy.
 	bare map[string]bool
 }
 
-// probeEndpoint finds out whether the source is reached through a Lockstep. If not, it lists the source's topics that are themselves
-// copies. For these topics, the brokers report different offsets from those that clients see (H18).
+// probeEndpoint finds out whether the source's addresses belong to a Lockstep proxy or to plain brokers. Some of the source's topics may
+// themselves be copies, and plain brokers report the wrong offsets for these (H18). So for plain brokers, probeEndpoint also lists such
+// topics.
 //
-// before holds the addresses that the last probe found. To save a round trip, probeEndpoint dials one of them while it requests metadata.
-// It drops that connection if the metadata no longer lists the address.
+// The last argument holds the addresses that the previous probe found. To save a round trip, probeEndpoint dials one of them while it
+// requests metadata. It drops that connection if the metadata no longer lists the address.
 func (s *runningMirror) probeEndpoint(ctx context.Context, before []string) (e endpointInfo, err error) {
 	var addr string
 	var conn *kconn.Conn
@@ -355,9 +365,11 @@ func ledgerTopics(ctx context.Context, client []kgo.Opt, log *slog.Logger) (map[
 	return v.Topics(), nil
 }
 
-// withShownIDs translates the topic ids in a partition's state from the source's ledger, so that they can be compared with the ids in this
-// cluster's ledger (W1). A Lockstep may show clients a different topic id from the id that its brokers use. Each ledger stores the brokers'
-// id for its own cluster, but the shown id for the other cluster.
+// withShownIDs translates the topic ids in r, which comes from the source's ledger, so that they can be compared with those in this
+// cluster's ledger (W1).
+//
+// A topic can have two ids: the id that its brokers use, and the id that the proxy shows to clients. For a topic of its own cluster, a
+// ledger stores the brokers' id. For a topic of the other cluster, it stores the id that clients see.
 func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
 	if r.TopicID != "" && !theirs.Shown.IsZero() {
 		r.OwnTopicID = r.TopicID
@@ -371,6 +383,6 @@ func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, our
 	return r
 }
 
-// ErrBareMirror means that the source's batches have the header fields that Lockstep writes into mirrored batches. So the source's topic is
-// itself a copy, and is being read without its Lockstep (H18).
+// ErrBareMirror means that the source's topic is itself a copy, and that the mirror reads it directly from the brokers instead of through a
+// Lockstep proxy (H18). This shows in the source's batches, which still have the header fields that Lockstep writes when it mirrors.
 var ErrBareMirror = chunks.ErrBareMirror

@@ -10,12 +10,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// EchoedUpTo finds out which partitions of a mirror's source are copies of this cluster's partitions. It reads the source's ledger as of
-// since or later, and returns a function that looks up one partition.
+// EchoedUpTo finds out which partitions of a mirror's source are copies of this cluster's partitions. It reads the source's ledger at least
+// up to the given time. It returns a function that looks up one partition, and has two results:
 //
-// upTo is the offset below which the source's partition is such a copy. It is math.MaxInt64 while the copying goes on, and 0 if the
-// partition is no such copy. ownEnd is where the source's log ended before it was truncated to become the copy, or -1 if it was not
-// truncated.
+//   - upTo is the offset below which the source's partition is such a copy. It is math.MaxInt64 while the copying goes on, and 0 if the
+//     partition is no such copy.
+//   - ownEnd is where the source's log ended before it was truncated to become the copy, or -1 if it was not truncated.
 func (m *Manager) EchoedUpTo(
 	ctx context.Context,
 	mirror string,

@@ -23,8 +23,9 @@ func (s *runningMirror) limited() bool {
 	return ratenote.Limit(s.m.opts.View, s.o.Name, s.configuredLimit()) > 0
 }
 
-// followLimits regularly wakes shareLimit for each mirror or wave of this source that has a rate limit, or has just lost its limit. It also
-// decides which waves get fetchers and writers of their own (see separateWorkers).
+// followLimits regularly triggers a new division of each rate limit among the instances, for the mirror and each of its waves. It triggers
+// one more after a limit has been removed, so that the throttling ends. It also decides which waves get their own fetchers and writers (see
+// separateWorkers).
 func (c *sharedSource) followLimits(ctx context.Context) {
 	tick := time.NewTicker(shareEvery)
 	defer tick.Stop()
@@ -47,7 +48,8 @@ func (c *sharedSource) followLimits(ctx context.Context) {
 	}
 }
 
-// separateWorkers gives a wave fetchers and writers of its own while it has a rate limit, or while a switch waits for its copies.
+// separateWorkers decides whether a wave uses its own fetchers and writers, instead of those that all waves share. The wave uses its own
+// while it has a rate limit, or while it is being switched.
 func (s *runningMirror) separateWorkers(limited bool) {
 	s.engine.Workers().SetDedicated(limited || s.switching())
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // A source may be far away, so every request that waits for another request delays the first record by a round trip. Independent requests
-// therefore run in parallel, even before the destination's ledger has been read. This instance can use the results only once it owns ledger
-// partitions, so it keeps them until then.
+// therefore run in parallel, even before the destination's ledger has been read. The responses are kept until this instance has been
+// assigned its share of the mirroring.
 
 // fetchSnapshot requests the source's topics and their configs, and finds out whether the source has a ledger of its own. It writes
 // nothing, and does not need the destination's ledger.
@@ -26,7 +26,8 @@ func (s *runningMirror) fetchSnapshot(ctx context.Context) (*topics.Snapshot, er
 	g.Go(func() (err error) {
 		if !parallel {
 			if len(s.client.DiscoveredBrokers()) == 0 {
-				// If the source never responds, this request fails early, and its error contains the address.
+				// The client has not reached any broker yet, so send a small request with a short timeout. If the source never responds,
+				// this request fails sooner than the listing of the topics, and its error names the address.
 				_, err = fetchBrokers(gctx, s.client)
 			}
 			return err
@@ -68,13 +69,15 @@ func (s *runningMirror) fetchSnapshot(ctx context.Context) (*topics.Snapshot, er
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	// A Lockstep stores a mirrored topic in its ledger before it creates the topic. So the source's ledger covers all listed topics only if
-	// it is read after the topics were listed. That read is unnecessary if the source has no ledger.
+	// Some of the source's topics may themselves be copies, which the source's ledger lists. A copy is entered in that ledger before its
+	// topic is created. So the ledger must be read after the topics were listed, or a new copy could be missed. That read is unnecessary if
+	// the source has no ledger.
 	if !parallel || listsLedger || s.endpoint.hasBypassedLedger() {
 		var err error
 		since := l.Listed
 		if parallel && listsLedger && !s.endpoint.hasBypassedLedger() {
-			// Probe again, because a lagging broker may have reported the ledger as missing even after the topics were listed.
+			// The list of topics contains a ledger, but the parallel call of sourceView above may have missed it by asking a lagging
+			// broker. So don't reuse that call's result.
 			since = time.Now()
 		}
 		_, l.Unproxied, err = s.sourceView(ctx, since)

@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
-// The verdict states an upper bound on what a failover would lose. That bound is only as recent as the last list of the source's topics,
-// because a topic that was created since then may have records. So the list is requested far more often than the topics and their configs
-// are synced (metadata_refresh).
+// The verdict states how many seconds of records a failover would lose at most. A topic that was created after the source's topics were
+// last listed may have records that are not copied. So the number of seconds can't be lower than the age of that list. The list is
+// therefore requested far more often than the topics and their configs are synced (metadata_refresh).
 
 // The pause between two requests for the list of topics grows with the number of the source's partitions. An alert fires when the verdict's
 // bound on what a failover would lose reaches ten seconds. Even the longest pause keeps the bound below that.
@@ -42,7 +42,8 @@ type listedTopics struct {
 }
 
 // listedTopic is one entry in the list of the source cluster's topics. It holds the topic's id, its partition count and its earlier
-// partition counts.
+// partition counts. The earlier counts show how new a partition is, which limits how much a failover could lose while the partition is not
+// copied.
 type listedTopic struct {
 	id           ledger.ID
 	partitions   int32
@@ -57,8 +58,8 @@ type earlierSize struct {
 	at         time.Time
 }
 
-// createdAfter returns a time at which a partition did not exist yet. It returns zero if every list of topics so far has contained the
-// partition.
+// createdAfter returns a time after which a partition was created. That is the time of the last Metadata request that didn't find the
+// partition. It returns zero if this instance has seen the partition from the beginning.
 func (t listedTopic) createdAfter(partition int32) time.Time {
 	for _, g := range slices.Backward(t.earlierSizes) {
 		if g.partitions <= partition {
@@ -75,8 +76,8 @@ func (s *topicListCache) get() *listedTopics {
 	return s.newest
 }
 
-// stillHidden returns the topics in s.hidden that are missing from list too. It leaves out the topics that list contains, because
-// Lockstep's user may have got the right to describe them since.
+// stillHidden returns the topics that the source leaves out of Metadata responses, because Lockstep's user lacks the right to describe
+// them. The right may have been granted since these topics were found. So a topic that appears in the given list is not returned.
 func (s *topicListCache) stillHidden(list *listedTopics) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -86,8 +87,8 @@ func (s *topicListCache) stillHidden(list *listedTopics) []string {
 	})
 }
 
-// createdAfter returns a time at which a partition did not exist yet, according to the newest list. It returns zero if no such time is
-// known.
+// createdAfter returns a time after which a partition of the source was created, according to the cached list of the source's topics. It
+// returns zero if no such time is known.
 func (s *topicListCache) createdAfter(topic string, partition int32) time.Time {
 	list := s.get()
 	if list == nil {
@@ -116,8 +117,9 @@ func (s *topicListCache) update(all *ask.Snapshot) {
 	s.newest = next
 }
 
-// withEarlierSizes fills in the earlier partition counts of a topic, and returns the topic. now is the topic's entry in the newest list,
-// and l is the previous list.
+// withEarlierSizes adds the history of a topic's partition counts, which shows when each partition was created. The receiver is the
+// previous list of the source's topics. The argument now comes from the newest Metadata response, and is returned with the history filled
+// in.
 func (l *listedTopics) withEarlierSizes(name string, now listedTopic) listedTopic {
 	was, listed := l.topics[name]
 	switch {
@@ -140,7 +142,8 @@ func (c *sharedSource) watchTopics(ctx context.Context) {
 		all, err := requestMetadata(limited, c.slowClient, nil)
 		cancel()
 		if err != nil {
-			// The metadata poller reports a source that doesn't respond. Meanwhile the verdict's bound on what a failover would lose grows.
+			// Ignore the error, because the metadata poller reports an unreachable source. The list gets older meanwhile, so the verdict
+			// shows a growing possible loss.
 			continue
 		}
 		c.sourceTopics.update(all)
@@ -160,7 +163,9 @@ func (c *sharedSource) watchHidden(ctx context.Context, every time.Duration) {
 		}
 		hidden, err := c.findHidden(ctx)
 		if err != nil && len(hidden) == 0 {
-			continue // The brokers may be unreachable, or Lockstep's user may not describe their log directories.
+			// Keep the previous result. The search uses DescribeLogDirs, which fails if the brokers are unreachable or Lockstep's user
+			// lacks the right.
+			continue
 		}
 		c.sourceTopics.mu.Lock()
 		c.sourceTopics.hidden = hidden
@@ -185,7 +190,7 @@ func (s *runningMirror) clientsOnSource() bool {
 	return !s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster
 }
 
-// selects reports whether the verdict's bound on what a failover would lose must include a topic of the source.
+// selects reports whether the mirror is meant to copy a topic of the source, so that the verdict must take the topic into account.
 func (s *runningMirror) selects(topic string, internal bool) bool {
 	return !ledger.IsDrillTopic(topic) && s.topics.Selects(topic, internal)
 }

@@ -86,7 +86,8 @@ func (m *Manager) SourceAway(mirror string) (since time.Time, why string) {
 }
 
 // SourceEnd returns the last known end offset of a partition on the source, or -1. current reports whether the source has just confirmed
-// the offset. responsible reports whether this instance is the one that must measure the offset.
+// the offset. Only the instance that mirrors a partition knows this offset. responsible is true if this instance is, or may be, that
+// instance.
 func (m *Manager) SourceEnd(r *ledger.PartitionState) (end int64, current, responsible bool) {
 	s := m.mirrorByName(r.Mirror)
 	if s == nil {
@@ -121,7 +122,8 @@ func (s *runningMirror) probeLags(ctx context.Context) {
 			continue
 		}
 		failures++
-		// An earlier error is kept, because its request had more time and so describes the cause better.
+		// If the source is already marked as unreachable, keep that error. This probe has a very short timeout, so its own error says less
+		// about the cause.
 		if since, _ := s.reachability.unreachableSince(); since.IsZero() && ctx.Err() == nil {
 			s.updateReachability(ends.Err)
 		}

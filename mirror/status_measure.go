@@ -27,8 +27,10 @@ type sampleCache struct {
 	othersMirror       bool                   // other instances owned some of the mirror's partitions
 	runningVersion     active.Cursor
 	cursor             active.Cursor
-	lastClean          cleanComparison      // zero if the last comparison has found an uncopied topic
-	remeasure          map[partkey.Key]bool // the partitions that Glance measures even if they have not changed
+	// lastClean caches the last comparison of the source's topics with the ledger, if it found that all topics are being copied. Otherwise
+	// it is zero.
+	lastClean cleanComparison
+	remeasure map[partkey.Key]bool // the partitions that Glance measures even if they have not changed
 }
 
 // entry looks a partition up among the cached entries. It doesn't use the instance's copy of the ledger. That copy may have newer entries,
@@ -75,9 +77,9 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 	return out
 }
 
-// Glance is a cheaper form of [Manager.Measure]. Its cost depends on how many partitions have changed since Measure was last called.
-// Healthy partitions that have not changed get no readings of their own in the result. Glance returns nil if partitions have been added or
-// removed.
+// Glance returns what a failover would lose, like [Manager.Measure], but more cheaply. It measures only the partitions that have a problem
+// or have changed since the last call of Measure. The other partitions are only summarised. Glance returns nil if partitions have been
+// added or removed since that call.
 func (m *Manager) Glance() []judged.Sample {
 	mine := m.owned.Mine()
 	now := time.Now()
@@ -115,7 +117,8 @@ func (s *runningMirror) sampleChanges(mine [ledger.Partitions]bool, now time.Tim
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && s.measures(e) && mine[e.LedgerPartition] {
 			own = append(own, e)
 			if counted {
-				delete(last.remeasure, k) // sample adds the partition again unless it has neither lag nor a problem.
+				// The call of s.sample below puts the partition back into remeasure if it still has lag or a problem.
+				delete(last.remeasure, k)
 			}
 		}
 	}
@@ -134,8 +137,8 @@ func (s *runningMirror) measures(e *ledger.Partition) bool {
 	return judged.NeedsMeasuring(e) && e.Record.Mirror == s.o.Name
 }
 
-// sample measures the sorted partitions in own, and remembers which of them Glance must measure again. The caller must hold
-// s.lastSample.mu.
+// sample measures what a failover would lose in the given partitions, which must be sorted. It remembers the partitions that have lag or a
+// problem, so that they are measured again next time. The caller must hold s.lastSample.mu.
 func (s *runningMirror) sample(own []*ledger.Partition, rest judged.IdlePartitions, entry entryLookup, now time.Time) judged.Sample {
 	x := judged.Sample{
 		Mirror: s.o.Name, Quiet: probeTimeout + 2*s.engine.Tuning.FetchWaitMax, Groups: judged.GroupSync{Off: true},
@@ -188,9 +191,9 @@ func (s *runningMirror) hasNoTopics() bool {
 	return !st.At.IsZero()
 }
 
-// whyIdle says why a partition doesn't run although its state in the ledger may be MIRRORING. unlisted is true if the last sync of the
-// topics has not found the partition's topic. It is false for a partition that has never run, because that topic may just be newer than the
-// sync.
+// whyIdle says why a partition is not being copied although its state in the ledger may be MIRRORING. unlisted is true if the partition's
+// topic was missing when the source's topics were last synced. If the partition has never been copied, unlisted is false, because its topic
+// may simply be newer than that sync.
 func (s *runningMirror) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
 	st := s.topics.State()
 	t := st.Topics[e.Topic]
@@ -200,7 +203,8 @@ func (s *runningMirror) whyIdle(e *ledger.Partition) (unlisted bool, why string)
 	return t == nil && !st.At.IsZero() && e.Record.Log.Open() != nil, why
 }
 
-// GroupSums sums up each group's offsets in the partitions of a mirror that this instance owns.
+// GroupSums returns a summary of each consumer group's copied offsets, for the verdict. It covers only those of the mirror's partitions
+// that this instance owns.
 func (m *Manager) GroupSums(mirror string) []judged.Group {
 	if s := m.mirrorByName(mirror); s != nil && s.groups != nil {
 		return s.groups.Summaries()

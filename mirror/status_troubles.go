@@ -38,7 +38,9 @@ func (s *runningMirror) addCoverageFindings(x *judged.Sample, uncopied []uncopie
 	ownsNothing := othersMirror && len(x.Partitions) == 0
 	heardLately := func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }
 	if !ownsNothing && x.Vouched.Partitions == 0 && !slices.ContainsFunc(x.Partitions, heardLately) {
-		return // The mirror has failed over, or has a more serious problem.
+		// The source has not responded lately for any partition. Either the mirror has failed over, or it has a bigger problem than the
+		// findings below.
+		return
 	}
 	s.addUncopiedFindings(x, uncopied)
 	if idle, ok := s.m.warnings.idleIncludes.Load(s.o.Name); ok {
@@ -65,7 +67,8 @@ func (s *runningMirror) addCoverageFindings(x *judged.Sample, uncopied []uncopie
 	}
 }
 
-// addUncopiedFindings adds a finding for each selected topic of the source that is not being copied although nothing has failed.
+// addUncopiedFindings reports the source's topics that the mirror should copy but doesn't. It adds one finding to x for each topic. Topics
+// that have failed with an error are reported elsewhere.
 func (s *runningMirror) addUncopiedFindings(x *judged.Sample, uncopied []uncopiedTopic) {
 	for _, u := range uncopied {
 		switch {
@@ -89,7 +92,8 @@ func (s *runningMirror) grownSinceFailover(now time.Time) (grown []string) {
 		// Partition 0 represents the whole topic. Left.At is the time of its failover.
 		p := view.Partition(name, 0)
 		failedOver := p != nil && latenote.Stopped(p.Record) && p.Record.Mirror == s.o.Name
-		// New partitions on the source hint at a client that has stayed there. They are reported only for a while after the failover.
+		// After a failover, all clients should have left the source, which is now the old cluster. New partitions there suggest that a
+		// client has stayed behind. They are reported only for a while after the failover.
 		if failedOver && now.Sub(p.Record.Left.At) < s.o.WatchAfterStop {
 			grown = append(grown, name)
 		}

@@ -20,12 +20,13 @@ type entryLookup func(topic string, partition int32) *ledger.Partition
 type uncopiedTopic struct {
 	topic        string
 	createdAfter time.Time // a time at which the uncopied partition did not exist yet, or zero
-	// trouble is empty if the topic is new, or if another finding already reports the topic.
+	// trouble is the problem that the verdict shows for the topic. It is empty if the topic is merely new, or if its problem is reported
+	// elsewhere.
 	trouble judged.Trouble
 }
 
-// cleanComparison is the cached result of a comparison of the source's topics with the ledger that has found no uncopied topic. It holds
-// the compared list of topics, and the time up to which the result is known to be true. It saves comparing the same list again.
+// cleanComparison is a cache entry which says that every topic in one list of the source's topics is being copied. It holds that list, and
+// the time up to which the statement is known to be true. It saves comparing the same list with the ledger again.
 type cleanComparison struct {
 	list  *listedTopics
 	until time.Time
@@ -49,9 +50,9 @@ func (s *runningMirror) findUncopied(x *judged.Sample, entry entryLookup, now ti
 	view := s.m.opts.View
 	clientsMoved := !s.clientsOnSource()
 	theirs := cmp.Or(s.o.SourceLedger, s.followedLedger())
-	// The clients can fail over to the source without any change in this cluster's ledger. So they are known to use this cluster only up to
-	// the time when the source's ledger was last read. That time is taken before the loop, because the source's ledger goes on being read
-	// during the loop.
+	// The clients have moved to this cluster, but they may move back to the source. At first, only the source's ledger would show that. So
+	// the result is valid only up to the time when that ledger was last read, and Coverage.Listed is limited to that time. The time is
+	// taken before the loop, because the ledger goes on being read during the loop.
 	mayReturn := clientsMoved && theirs != nil
 	if mayReturn {
 		x.Coverage.Listed = slices.MinFunc([]time.Time{list.requestedAt, theirs.FreshAt()}, time.Time.Compare)
@@ -74,14 +75,15 @@ func (s *runningMirror) findUncopied(x *judged.Sample, entry entryLookup, now ti
 			u = s.describeUncopied(name, t.createdAfter(0))
 		case first.Record == nil: // The topic's entry is unreadable, or was lost together with a ledger.
 		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster:
-			// Another mirror or wave of the same source measures the topic.
+			// Another mirror or wave of the same source copies the topic, and reports on it.
 			continue
 		case s.m.local.BeingRemoved(name), deletenote.Recopied(view, first.Record, now): // The topic's copy is gone.
 		case first.Record.Mirror != s.o.Name, deletenote.Orphan(view, name) != nil, s.topics.HasNameConflict(name):
 		case fronted && first.Stopped() && first.Mark() == 0: // An operator has failed the topic over without a switch.
 			u.trouble = judged.LeftOnSource(name)
 		case first.Record.State == epoch.StateStopped:
-			// Either the topic's clients have left the source, or its partitions already make the verdict report an unknown loss.
+			// The topic has failed over, so skip it. Either its clients have left the source, or the verdict already shows an unknown loss
+			// for its partitions.
 			continue
 		case idsDiffer(first.Record.SourceTopicID, t.id):
 			u = s.describeUncopied(name, t.createdAfter(0))
@@ -131,7 +133,8 @@ func (s *runningMirror) clientsReturned(theirs *ledger.View, topic string) bool 
 func (s *runningMirror) describeUncopied(topic string, created time.Time) uncopiedTopic {
 	switch {
 	case s.topics.Refuses(topic):
-		// The topic may be older than it seems, if Lockstep's user has only just got the right to describe it.
+		// Don't return the creation time. The topic may have existed for long, and appeared in Metadata responses only when Lockstep's user
+		// got the right to describe it.
 		return uncopiedTopic{topic: topic}
 	case created.IsZero():
 		return uncopiedTopic{topic: topic, trouble: judged.NotCopiedYet()}

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// dialAhead is how long a wave's switch waits for the connections that it doesn't share with the other waves.
+// dialAhead is how long the preparation of a wave's switch waits for new connections to the brokers to open. During its switch, a wave uses
+// connections of its own instead of those that all waves share.
 const dialAhead = time.Second
 
 // ReadAhead prepares a mirror's switch. It opens the connections that the switch will need while the fronts make requests wait, and finds
@@ -29,8 +30,9 @@ func (m *Manager) ReadAhead(ctx context.Context, mirror string) {
 	wg.Wait()
 }
 
-// AwaitsSource reports whether the source's own Lockstep has yet to fail a partition over as part of a switch. Until it has done so, a
-// failback of the partition on this cluster would only wait. AwaitsSource sends no request.
+// AwaitsSource reports whether it is too early to fail a partition back on this cluster. After a switch has moved the clients from this
+// cluster to the source, the partition's copy on the source must fail over first. AwaitsSource is true while the source's ledger shows that
+// failover as pending. It sends no request.
 func (m *Manager) AwaitsSource(mirror, topic string, partition int32) bool {
 	s := m.mirrorByName(mirror)
 	if s == nil {

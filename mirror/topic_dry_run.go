@@ -78,8 +78,8 @@ func tryCreation(ctx context.Context, dst *kadm.Client, topic string, rf int16, 
 	return cmp.Or(err, brokerprobe.WithBrokerMessage(responses[topic].Err, responses[topic].ErrMessage))
 }
 
-// TryHold checks whether the destination accepts any of the sets of configs that suspend compaction of an existing topic. It returns nil if
-// so, and otherwise the refusal.
+// TryHold checks whether Lockstep could suspend the compaction of an existing topic on the destination. Several combinations of topic
+// configs can do that, and TryHold validates them in turn. It returns nil if the destination accepts one, and otherwise the last refusal.
 func TryHold(ctx context.Context, dst *kadm.Client, topic string) (refusal error) {
 	for _, configs := range topicrules.CleanerPauseConfigs() {
 		var changes []kadm.AlterConfig

@@ -18,8 +18,8 @@ import (
 
 // This file connects mirror/internal/topics to the manager and its mirrors.
 
-// instanceHooks gives the code that creates and deletes the destination's topics access to this instance, for example to end a topic's
-// partitions. It implements [topics.Instance].
+// instanceHooks is an adapter that implements [topics.Instance]. Package topics creates and deletes the destination's topics. It uses the
+// adapter to act on this instance, for example to stop mirroring a topic's partitions.
 type instanceHooks struct{ m *Manager }
 
 func (h instanceHooks) ClusterID() string   { return h.m.clusterID() }
@@ -65,7 +65,8 @@ func (h topicSyncHooks) TakeSnapshot(ctx context.Context) (*topics.Snapshot, err
 }
 
 func (h topicSyncHooks) SyncStarted(l *topics.Snapshot) {
-	if time.Since(l.Began) < metadataEvery { // older metadata could hide that a topic was created again
+	if time.Since(l.Began) < metadataEvery {
+		// Use the snapshot only if it is recent. The source may since have deleted a topic and created it again.
 		h.s.engine.InitSource(clusterOf(l.Metadata))
 	}
 }
@@ -125,8 +126,8 @@ func (h topicSyncHooks) Unfit(topic string, since time.Time) []string {
 	return h.s.topics.PendingConfigs(topic, since)
 }
 
-// whyNotReady returns why a topic's idle partitions, which run without copying, can't fail back yet. sure is true if waiting won't help. It
-// implements [engine.Options].WhyNotReady.
+// whyNotReady returns why a topic can't fail back yet. The engine calls it for partitions that it knows only from the ledger, and so can't
+// copy at present. sure is true if waiting won't help. It implements [engine.Options].WhyNotReady.
 func (s *runningMirror) whyNotReady(topic string, since time.Time) (why string, sure bool) {
 	why, sure = s.topics.FailbackBlocker(topic, since)
 	if why == "" {

@@ -19,7 +19,7 @@ func NewTopicFilter(include, exclude []string) (*TopicFilter, error) {
 
 func (f *TopicFilter) rules() *topicrules.TopicFilter { return (*topicrules.TopicFilter)(f) }
 
-// Match reports whether a topic is mirrored, provided that it is not internal.
+// Match reports whether the filter selects a topic's name. It doesn't check whether the topic is internal, which [TopicFilter.Select] does.
 func (f *TopicFilter) Match(topic string) bool { return f.rules().Match(topic) }
 
 // Excluded reports whether an expression of topics.exclude matches.
@@ -31,8 +31,8 @@ func (f *TopicFilter) Holding() *TopicFilter {
 	return (*TopicFilter)(f.rules().WithReadOnlyOnExclude())
 }
 
-// WithAllSourceIDs returns a filter under which clients see every mirrored topic
-// under the source's topic id, not only new ones (topics.source_ids: all).
+// WithAllSourceIDs returns a copy of the filter with the setting topics.source_ids: all. Clients then see the source's topic id for every
+// mirrored topic. Without the setting, they see it only for new topics.
 func (f *TopicFilter) WithAllSourceIDs() *TopicFilter {
 	return (*TopicFilter)(f.rules().WithAllSourceIDs())
 }
@@ -40,13 +40,11 @@ func (f *TopicFilter) WithAllSourceIDs() *TopicFilter {
 // AllSourceIDs reports whether the filter comes from [TopicFilter.WithAllSourceIDs].
 func (f *TopicFilter) AllSourceIDs() bool { return f.rules().AllSourceIDs() }
 
-// Stops reports whether the filter fails a mirrored topic over, which opens the
-// topic for writes.
+// Stops reports whether a mirrored topic must be failed over because topics.exclude now matches it. The failover makes the topic writable.
 func (f *TopicFilter) Stops(topic string) bool { return f.rules().FailsOver(topic) }
 
-// Select reports whether a source topic is mirrored. internal is the flag from the
-// source's metadata. why explains a topic that is left out although topics.include
-// matches it.
+// Select reports whether a source topic is mirrored. internal is the flag from the source's metadata. If topics.include matches the topic
+// but the topic is left out, the second result gives the reason.
 func (f *TopicFilter) Select(topic string, internal bool) (ok bool, why string) {
 	return f.rules().Select(topic, internal)
 }
@@ -66,8 +64,9 @@ func (f ConfigFilter) rules() topicrules.ConfigFilter { return topicrules.Config
 // topicConfigs holds the configs of one Kafka topic by key, as DescribeConfigs reports them.
 type topicConfigs = topicrules.Configs
 
-// ReviewConfigs describes the differences in configs that would make a topic's copy keep or accept other records than the source.
-// destination holds the configs that the copy has or would inherit, and is nil if they are unknown.
+// ReviewConfigs returns warnings about topic configs that would differ between a source topic and its copy. It covers the configs that
+// affect which records a topic keeps or accepts. destination holds the configs that the copy has or would inherit, and is nil if they are
+// unknown.
 func ReviewConfigs(f ConfigFilter, source, destination []kadm.Config) []string {
 	src := topicadmin.ConfigsOf(source)
 	var dst topicConfigs

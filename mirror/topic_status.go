@@ -35,8 +35,8 @@ type TopicStatus struct {
 // maxTopicRows is the maximum number of topics that [Manager.Topics] lists.
 const maxTopicRows = 1000
 
-// Topics lists the topics that this instance's newest syncs did not mirror, with the failed topics first. left counts the topics that did
-// not fit into the list.
+// Topics lists the topics that are not being mirrored, as found when this instance last checked the sources' topics. Failed topics come
+// first. The list's length is limited, and the second result is the number of topics that were left out.
 func (m *Manager) Topics() (rows []TopicStatus, left int) {
 	for _, s := range m.mirrors {
 		for _, row := range s.topics.Unmirrored() {
@@ -54,15 +54,15 @@ func (m *Manager) Topics() (rows []TopicStatus, left int) {
 	return rows, 0
 }
 
-// Unselected reports whether a partition's topic is [TopicUnselected]. No instance mirrors such a partition, whatever its state in the
-// ledger is.
+// Unselected reports whether a partition's topic was mirrored before, but is no longer selected by its mirror ([TopicUnselected]). No
+// instance mirrors such a partition, whatever its state in the ledger is.
 func (m *Manager) Unselected(r *ledger.PartitionState) bool {
 	s := m.mirrorByName(r.Mirror)
 	return s != nil && s.topics.Unselected(r)
 }
 
-// Echoes reports whether a mirror's source copies a topic from this mirror's destination. It uses the source's ledger as read after since,
-// and returns false if that ledger can't be read.
+// Echoes reports whether a topic is being copied in the opposite direction, from the named mirror's destination to its source. It reads the
+// source's ledger at least up to the given time, and returns false if that ledger can't be read.
 func (m *Manager) Echoes(ctx context.Context, mirror, topic string, since time.Time) bool {
 	s := m.mirrorByName(mirror)
 	return s != nil && s.topics.WouldLoop(ctx, topic, since)

@@ -50,7 +50,8 @@ func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16,
 			refused[topic] = fmt.Errorf("it refuses %s: %w", key, result)
 		}
 	}
-	if len(absent) > 0 { // The result for the first missing topic applies to all of them.
+	if len(absent) > 0 {
+		// These topics don't exist on the destination yet. Validate the creation of the first one, and use the outcome for all of them.
 		// Kafka 3.0 to 3.5 accept the key without listing it, and do nothing with it.
 		inherits := topicadmin.InheritedConfigs(ctx, dst, absent[0])
 		if _, known := inherits[key]; known || len(inherits) == 0 {

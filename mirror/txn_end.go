@@ -31,7 +31,8 @@ func (m *Manager) endTxns(ctx context.Context, topic string, partition int32) er
 	return m.endOpenTxns(ctx, k, open)
 }
 
-// abortTxns is like endTxns, but ends only the listed transactions. It reports whether any of them was open.
+// abortTxns ends the listed transactions in a partition of the destination, if they are still open. It fences their producers, or writes an
+// abort marker for a hanging transaction. It reports whether any of them was open.
 func (m *Manager) abortTxns(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error) {
 	open, err := m.openTxns(ctx, k)
 	open = slices.DeleteFunc(open, func(x openProducer) bool {
@@ -50,14 +51,15 @@ func (m *Manager) endOpenTxns(ctx context.Context, k partkey.Key, open []openPro
 		ids[x.ProducerID] = true
 	}
 	known, err := describeTxns(ctx, m.admin, ids)
-	// Kafka 2.8 can't report a transaction's transactional id, so each transaction gets an abort marker. Consumers lose nothing by that,
-	// because the records are already hidden, or are about to be truncated.
+	// Normally a transaction is ended by fencing its producer, which needs the transactional id. Kafka 2.8 can't report that id, so the
+	// error is ignored, and each transaction gets an abort marker instead. Consumers lose nothing, because Lockstep has truncated these
+	// records already, or is about to.
 	if err != nil && m.supportsListTxns(ctx) {
 		return fmt.Errorf("%s on the destination: %w (needs Describe on transactional ids)", partkey.Of(topic, partition), err)
 	}
 
-	// still holds the result of a second request for the open transactions, because a transaction that has just ended looks like a hanging
-	// one.
+	// A transaction that has just ended looks like a hanging one, because its coordinator no longer counts it as open. So the partition's
+	// open transactions are requested a second time, into the variable below, before any abort marker is written.
 	var still []openProducer
 	var errs []error
 	for _, x := range open {

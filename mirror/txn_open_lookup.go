@@ -178,8 +178,9 @@ func describeTxns(ctx context.Context, adm *kadm.Client, ids map[int64]bool) (ma
 	return out, nil
 }
 
-// openTxnsOf combines the responses of the partition's leader and of the transaction coordinators. sure is true if the coordinators have
-// responded.
+// openTxnsOf returns a description of each open transaction in a partition, sorted by first offset. The argument open comes from the
+// partition's leader, and known from the transaction coordinators. sure is true if the coordinators have responded. Only then can a
+// transaction be marked as hanging.
 func openTxnsOf(open []openProducer, known map[int64]kadm.DescribedTransaction, sure bool) []ledger.SourceTxn {
 	var out []ledger.SourceTxn
 	for _, x := range open {

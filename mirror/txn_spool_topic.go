@@ -73,7 +73,9 @@ func (s *spoolAdmin) Leader(ctx context.Context, topic string, partition int32, 
 	case l.Known:
 		return l, kerr.LeaderNotAvailable
 	case !create && (unsure == nil || errors.Is(unsure, kerr.TopicAuthorizationFailed)):
-		return l, pipeline.ErrSpoolGone // If Lockstep's user may not describe the spool, it has never written to the spool.
+		// A refusal to describe the spool counts as a missing spool. The right to write includes the right to describe, so Lockstep has not
+		// written to it.
+		return l, pipeline.ErrSpoolGone
 	case unsure != nil:
 		return l, unsure
 	}
@@ -112,17 +114,20 @@ func (s *spoolAdmin) create(ctx context.Context, topic string, exists bool) erro
 }
 
 // spoolConfigs returns the required and the preferred configs of a spool. The spool's records must be neither compacted nor deleted while
-// their transaction is open. By default, brokers let a transaction stay open for 15 minutes.
+// their transaction is open. The shortest accepted retention is one day. That is ample, because by default brokers let a transaction stay
+// open for only 15 minutes.
 func spoolConfigs(replicas int) []topicadmin.ConfigChoice {
 	return []topicadmin.ConfigChoice{
-		// min.insync.replicas comes first, because the destination's policy for new topics may demand it.
+		// If the destination refuses these configs, they are validated one by one, in this order. A policy for new topics may demand
+		// min.insync.replicas, and would refuse every attempt without it. So it comes first.
 		{Key: "min.insync.replicas", Values: []string{strconv.Itoa(replicas/3 + 1)}},
 		{Key: "cleanup.policy", Values: []string{"delete"}, Needed: true},
 		{Key: "retention.bytes", Values: []string{"-1"}, Needed: true},
 		{Key: "retention.ms", Values: []string{"-1", "604800000", "86400000"}, Needed: true},
 		// A record in the spool can be as large as the source's largest batch.
 		{Key: "max.message.bytes", Values: []string{strconv.Itoa(100 << 20), strconv.Itoa(8 << 20), strconv.Itoa(2 << 20)}},
-		// With zero_loss, producers have received acknowledgements for records that only the spool has on the destination.
+		// An unclean election could lose records of the spool. With zero_loss, producers already have acknowledgements for these records,
+		// and the destination has no other copy of them.
 		{Key: "unclean.leader.election.enable", Values: []string{"false"}},
 		{Key: "segment.bytes", Values: []string{strconv.Itoa(128 << 20)}},
 		{Key: "compression.type", Values: []string{"producer"}},

@@ -18,13 +18,14 @@ import (
 )
 
 // A wave runs as a mirror of its own, with the settings of the mirror that it is part of. A partition can be handed over between a mirror
-// and its waves without being copied again. The instance that mirrors the partition ends it, and writes the new mirror's name into the
-// partition's state in the ledger.
+// and its waves without being copied again. The partition's owner first stops copying it. Then it stores the name of the receiving mirror
+// or wave in the partition's state in the ledger.
 
 // handOverEvery is the time between two searches for partitions that must be handed over to another wave or mirror.
 const handOverEvery = 500 * time.Millisecond
 
-// maxCachedTopics limits the cache of each topic's wave, which would otherwise grow as topics are created and deleted.
+// maxCachedTopics limits the size of the cache that maps topics to their waves. The cache would otherwise keep growing as topics are
+// created and deleted.
 const maxCachedTopics = 100_000
 
 // Within returns a filter that selects only the topics that belong to name, which is a mirror or one of its waves.
@@ -43,15 +44,15 @@ func (s *runningMirror) wholeMirror() *runningMirror {
 	return s.m.mirrorByName(s.o.Waves.Mirror())
 }
 
-// sameWholeMirror reports whether name, a mirror's name from the ledger, belongs to the same whole mirror as s. The name may be that of the
-// whole mirror itself, or of a current or former wave.
+// sameWholeMirror reports whether name and s belong to the same configured mirror. Each of the two may be that mirror itself or one of its
+// waves. name comes from the ledger, and so may also be a wave that has since been removed.
 func (s *runningMirror) sameWholeMirror(name string) bool {
 	whole := s.wholeMirror().o.Name
 	return slices.Contains(s.o.Waves.Waves(), name) || wavenote.MirrorOf(s.m.opts.View, name) == whole
 }
 
-// partitionsToHandOver returns the partitions that this instance must hand over now, each with the name of its new mirror or wave. The
-// whole mirror also hands over the partitions of its former waves.
+// partitionsToHandOver returns this instance's partitions that must now move from s to another wave or mirror, each with the name of its
+// target. If s is the parent mirror of the waves, the result also includes partitions of waves that were removed from the configuration.
 func (s *runningMirror) partitionsToHandOver() map[*ledger.Partition]string {
 	view, sel := s.m.opts.View, s.o.Waves
 	if sel == nil || len(wavenote.InstancesWithOtherWaves(view, sel, time.Now())) > 0 {
@@ -71,8 +72,8 @@ func (s *runningMirror) partitionsToHandOver() map[*ledger.Partition]string {
 		case r.Mirror == s.o.Name:
 			// Each mirror and each wave hands over its own partitions.
 		case s.wholeMirror() != s || s.m.mirrorByName(r.Mirror) != nil:
-			// A wave never hands over the partitions of another mirror or wave. The whole mirror does so only if their mirror or wave is no
-			// longer configured.
+			// The partition belongs to a mirror or wave other than s. It is skipped, unless s is the parent mirror of the waves and the
+			// partition's wave or mirror is no longer configured.
 			return
 		}
 
@@ -98,9 +99,9 @@ func canHandOver(view *ledger.View, e *ledger.Partition, to string) bool {
 	if r.State != epoch.StateStopped {
 		return true // The partition is still a copy, so clients can't write to it under either mirror.
 	}
-	// The partition is STOPPED. So its mirror's switch decides whether clients are kept from writing to it (WritesBlocked), and whether it
-	// fails back by itself (Restarts). The handover must not change whether clients can write, and must neither cause nor cancel a
-	// failback.
+	// The partition is STOPPED, so its role depends on the switch state of its mirror. That state can block clients' writes
+	// (WritesBlocked). It can also make the partition fail back automatically, because the clients use the source again (Restarts). The
+	// handover must not change whether clients can write, and must neither cause nor cancel a failback.
 	return was.WritesBlocked() == now.WritesBlocked() && !was.Restarts() && !now.Restarts()
 }
 
@@ -110,8 +111,8 @@ func canHandOver(view *ledger.View, e *ledger.Partition, to string) bool {
 func (s *runningMirror) leftByRemovedWave(e *ledger.Partition, to string) bool {
 	view, r := s.m.opts.View, e.Record
 	stoppedForFormerWave := s.m.mirrorByName(r.Mirror) == nil && r.State == epoch.StateStopped
-	// The removed wave and the new mirror must have their clients on the same cluster, with no switch under way. The partition must also be
-	// due to fail back.
+	// The removed wave and the receiving mirror must have their clients on the same cluster, with no switch under way. Also, the partition
+	// must be waiting for its automatic failback.
 	return stoppedForFormerWave && wavenote.CanReassign(view, r.Mirror, to) && view.Role(e).Restarts()
 }
 
@@ -186,8 +187,8 @@ func (c *sharedSource) followWaves(ctx context.Context) {
 			}
 		})
 		for _, s := range c.parts {
-			// A partition is misassigned if the configuration now assigns it to another wave or mirror than the ledger does. The whole
-			// mirror checks all misassigned partitions, because it also hands over the partitions of removed waves.
+			// A partition is misassigned if the configuration and the ledger assign it to different waves or mirrors. Each wave checks only
+			// its own partitions. The parent mirror of the waves checks all, because it also hands over the partitions of removed waves.
 			mayHandOver := misassigned[s.o.Name] || (s == whole && len(misassigned) > 0)
 			if mayHandOver && len(s.partitionsToHandOver()) > 0 {
 				s.handOverDue.Store(true)
@@ -201,9 +202,11 @@ func (c *sharedSource) followWaves(ctx context.Context) {
 	}
 }
 
-// otherPartsOnSource returns, by name, the other parts of the whole mirror whose clients are on the source. A part is the mirror itself or
-// one of its waves. A consumer group may read from one part and write to another, so its offsets wait for the copies of all parts (R9).
-// While a switch is FENCED the result is nil, because the clients that move write only to their own part.
+// otherPartsOnSource returns the other parts of s's mirror, by name. A mirror's parts are its waves, and the rest that belongs to no wave.
+// A part is returned only if its clients use the source.
+//
+// A consumer group may read from one part and write to another, so its offsets wait for the copies of all parts (R9). While a switch is
+// FENCED, the result is nil. The clients that the switch moves write only to their own part, so the other parts don't matter then.
 func (s *runningMirror) otherPartsOnSource(fenced bool) map[string]*runningMirror {
 	if fenced || len(s.o.Waves.Waves()) == 0 {
 		return nil

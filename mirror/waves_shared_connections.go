@@ -26,7 +26,7 @@ import (
 type sharedSource struct {
 	parts      []*runningMirror // the mirror and its waves
 	client     *kgo.Client      // for the source
-	clients    *conns.Clients   // client, and a second client for partitions that zero_loss protects
+	clients    *conns.Clients   // holds the Kafka client above, and a separate one for partitions that zero_loss protects
 	slowClient *kgo.Client      // for requests that may take long; the same as client if there are no waves
 	poller     *metadataPoller
 	listing    coalesce.ResponseCache[fullMetadata]
@@ -90,8 +90,8 @@ func (c *sharedSource) add(s *runningMirror) {
 		},
 		updateBrokers: func(now *engine.Cluster) {
 			if s.engine.SourceMetadata() != nil {
-				// This engine has no topics now, but its list of brokers is still updated. Otherwise the fetchers that the waves share
-				// could get outdated addresses from it.
+				// This engine has no topics now, but its list of brokers must stay current. The waves' engines share their fetchers, and a
+				// fetcher may look up a broker's address in this engine.
 				s.engine.SetSource(now)
 			}
 		},
@@ -115,7 +115,9 @@ func (c *sharedSource) run(ctx context.Context) {
 	wg.Go(func() { c.watchTopics(ctx) })
 	wg.Go(func() { c.watchHidden(ctx, first.o.Refresh) })
 	wg.Go(func() { c.followLimits(ctx) })
-	if len(otherEngines) > 0 { // The waves send their lookups concurrently, so starting them leaves many unused connections in the pools.
+	if len(otherEngines) > 0 {
+		// When the waves start, they all send requests at the same time. That leaves many connections in the pools, so close the unused
+		// ones regularly.
 		wg.Go(func() {
 			for backoff.Sleep(ctx, trimEvery) {
 				first.engine.SourcePool().Trim()
@@ -149,9 +151,9 @@ func (s *runningMirror) switching() bool {
 	return st.Side == epoch.SideSource && !st.Settled() && !st.Lost
 }
 
-// clientForSlowRequests returns the client for requests about all of a mirror's topics, which may take long. A client has one connection to
-// a broker for each kind of request. So a wave that is being switched uses the main client, where its requests don't queue behind the slow
-// requests of the other waves.
+// clientForSlowRequests returns the Kafka client for requests about all of a mirror's topics, which may take long. Normally that is
+// slowClient, which all waves share. Requests of one kind queue on one connection to each broker. So a wave that is being switched gets the
+// main client instead, and doesn't wait behind the other waves' slow requests.
 func (s *runningMirror) clientForSlowRequests() *kgo.Client {
 	if s.switching() {
 		return s.client

@@ -9,11 +9,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Siblings are mirrors or waves that have the same source. A sibling's clients may read this mirror's topics, and may be switched before
-// these topics are. Their consumer groups then belong to the destination, and this mirror's copies must be ready for them (W31).
+// Siblings are mirrors or waves that have the same source. A sibling's switch may move consumers that read this mirror's topics, while
+// these topics are still being mirrored. The consumers then read the copies, and commit their offsets on the destination. So the copies
+// must already contain all that these consumers have read (W31).
 
-// siblingCheckpointEvery is how often checkpoints are written to the ledger while the switch of another mirror of the same source waits for
-// them.
+// siblingCheckpointEvery is how often a mirror writes its positions to the ledger while another mirror of the same source is being
+// switched. The consumers that move may read this mirror's topics. That switch therefore waits until the ledger shows that these topics are
+// copied far enough.
 const siblingCheckpointEvery = 10 * time.Millisecond
 
 func (s *runningMirror) siblings() []wavenote.Sibling {
@@ -40,8 +42,11 @@ func (s *runningMirror) hasMoved() func(group string) bool {
 	}
 }
 
-// serveSiblings does what each mirror must do for the switches of other mirrors and waves of the same source. The returned channel fires
-// when serveSiblings must be called again. It is nil if another call is needed only after a switch has changed.
+// serveSiblings helps the switches that move consumers of a mirror's topics along with another mirror or wave of the same source. It makes
+// each mirror raise the leader epoch that clients see as far as these switches do. While such a switch is FENCED, it also writes to the
+// ledger how far the consumers' topics are copied.
+//
+// The returned channel fires when serveSiblings must be called again. It is nil if another call is needed only after a switch has changed.
 func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
 	for _, s := range m.mirrors {
 		raise := m.opts.View.ClientLocation(s.o.Name).EpochRaise
@@ -59,8 +64,9 @@ func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
 	return again
 }
 
-// SettleGroups waits for the offset commits that the mirrors had begun before the call. Later commits skip the groups that a FENCED switch
-// of another mirror is moving, once this instance has read that state from the ledger.
+// SettleGroups waits until the offset commits that the mirrors have in flight to the destination have ended. A switch needs this when it
+// moves consumer groups whose offsets a different mirror copies. Once this instance has read from the ledger that the switch is FENCED,
+// that mirror begins no new commits for these groups.
 func (m *Manager) SettleGroups(ctx context.Context) error {
 	for _, s := range m.mirrors {
 		if s.groups != nil && len(s.movedGroups()) > 0 {

@@ -9,9 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/zeroloss/reporter"
 )
 
-// Transactions is the interface through which the mirrors take part in protecting transactions with zero_loss. Fronts may store the
-// outcomes of transactions in the zero-loss journal, a topic on the destination. The interface reports whether they do so, and closes the
-// journal to new outcomes before a failover.
+// Transactions is the interface through which the mirrors take part in protecting transactions with zero_loss. With that protection, fronts
+// store each transaction's outcome in the zero-loss journal, a topic on the destination. The interface reports whether this protection is
+// on. Before a failover, it also closes the journal to new outcomes, so that the outcomes can't change while the failover uses them.
 type Transactions = reporter.Transactions
 
 // Protect turns on zero loss. The mirrors then report to the fronts up to which offsets the protected topics would survive the loss of
@@ -33,8 +33,10 @@ func (m *Manager) Protect(j *journal.Journal, protects func(topic string) bool, 
 }
 
 // urgentFunc returns the value for [ownership.MemberOptions].Urgent, which makes the instances take a dead instance's partitions over
-// quickly. It returns nil if a mirror has SameOffsets. The fill of such a mirror relies on a slower takeover, so that the former owner no
-// longer writes when its successor begins (H28).
+// quickly. The value nil turns the quick takeover off.
+//
+// urgentFunc returns nil if any mirror has SameOffsets. Such a mirror fills partitions, and brokers can't refuse the empty records that a
+// former owner still writes. So the takeover must be slow enough for the former owner to have stopped (H28).
 func (o Options) urgentFunc() func() bool {
 	if !o.Urgent || slices.ContainsFunc(o.Mirrors, func(m MirrorOptions) bool { return m.SameOffsets != nil }) {
 		return nil
@@ -42,7 +44,8 @@ func (o Options) urgentFunc() func() bool {
 	return o.View.Fresh
 }
 
-// awaitsLeader reports whether clients wait for a partition that may need a new leader on the destination.
+// awaitsLeader reports whether fronts are holding acknowledgements back for zero_loss while the copying of a partition is interrupted. The
+// cause may be a change of the destination's leader, so the metadata should be polled more often.
 func (m *Manager) awaitsLeader() bool {
 	return m.opts.Urgent && slices.ContainsFunc(m.mirrors, func(s *runningMirror) bool {
 		return slices.ContainsFunc(s.engine.Active(), (*engine.Partition).Stalled)

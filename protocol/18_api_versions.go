@@ -19,9 +19,9 @@ const errUnsupportedVersion = 35
 type ApiVersionsOptions struct {
 	// NoFeature leaves FeatureName out.
 	NoFeature bool
-	// Max raises the highest advertised version of single API keys above the version that was reviewed for the proxy. That is at the
-	// operator's risk, because a newer version may carry addresses or offsets that the proxy doesn't translate. The newer version must use
-	// the same request header as the reviewed version.
+	// Max maps an API key to the highest version to advertise, where that should exceed the versions that the proxy is known to handle.
+	// That is at the operator's risk, because a newer version may carry addresses or offsets that the proxy doesn't translate. The newer
+	// version must use the same request header as the highest known one.
 	Max map[int16]int16
 }
 

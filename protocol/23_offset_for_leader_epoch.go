@@ -8,7 +8,7 @@ func DecodeOffsetForLeaderEpochRequest(version int16, b []byte) (*kmsg.OffsetFor
 	return q, DecodeBody(version, b, q)
 }
 
-// DecodeOffsetForLeaderEpochResponse reads v0 to v4. The response has the epoch from v1.
+// DecodeOffsetForLeaderEpochResponse reads v0 to v4. A v0 response has no leader epoch.
 func DecodeOffsetForLeaderEpochResponse(version int16, b []byte) (*kmsg.OffsetForLeaderEpochResponse, error) {
 	r := kmsg.NewPtrOffsetForLeaderEpochResponse()
 	return r, DecodeBody(version, b, r)

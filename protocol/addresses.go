@@ -78,7 +78,8 @@ type addressPatcher struct {
 	copied int // the number of bytes of r.b that have been copied to out or replaced
 }
 
-// patchAddress reads a node id, a host and a port, and writes the mapped host and port to the copy.
+// patchAddress reads a broker's node id, host and port. If p.f returns another address for that broker, patchAddress writes the new address
+// to p.out.
 func (p *addressPatcher) patchAddress() {
 	r := &p.r
 	id := r.i32()
@@ -129,9 +130,10 @@ type responseTail struct {
 	tagged    bool // the endpoints are in tag 0; otherwise they are a plain array before the tagged fields
 	found     bool // the response has an array of endpoints
 	endpoints []endpoint
-	before    Tags // fields before tag 0; empty if the tags are in order
-	after     Tags
-	last      uint32 // the highest tag in the response
+	// before holds the tagged fields that precede the endpoints' field. The endpoints have tag 0, so normally no field precedes them.
+	before Tags
+	after  Tags
+	last   uint32 // the highest tag in the response
 }
 
 func parseTail(b []byte, tagged bool) (t responseTail, err error) {

@@ -96,7 +96,7 @@ func fitTail(b []byte, tagged bool, f AddressFunc) ([]byte, error) {
 		case len(t.endpoints) > 0:
 			t.endpoints = t.endpoints[:len(t.endpoints)-1]
 		default:
-			// This can't happen, because dropping an endpoint frees at least 11 bytes, and a padding field fits into any such gap.
+			// This can't happen. Dropping an endpoint frees at least 11 bytes, and padTo can fill any gap of that size with a tagged field.
 			return nil, fmt.Errorf("no room for a tail of %d bytes: %w", len(b), ErrShort)
 		}
 	}

@@ -70,8 +70,8 @@ type Apart uint8
 const (
 	// ApartOwn means that the API concerns only the cluster that the client is on.
 	ApartOwn Apart = iota + 1
-	// ApartUse means that the API writes records, reads records, or joins a group. The source refuses it for topics and groups that have
-	// moved away, and a copy accepts no writes.
+	// ApartUse means that the API writes records, reads records, or joins a group. Once a wave has been switched to the destination, the
+	// source refuses the API for that wave's topics and groups. The destination accepts no writes to a topic that it still copies.
 	ApartUse
 	// ApartChange means that the API changes a topic or a group. It is accepted only on the cluster that the topic's or group's wave
 	// currently uses.
@@ -82,9 +82,9 @@ const (
 	// ApartHome means that the API lists a group's members or a topic's producers. It is accepted only on the cluster that the group's or
 	// topic's wave currently uses.
 	ApartHome
-	// ApartEach means that the API covers many topics or groups at once, so it is not refused. Each topic has its home on the cluster that
-	// its wave currently uses. Metadata creates a topic only on that cluster, and DescribeConfigs returns the topic's configs from that
-	// cluster. ListGroups omits the other cluster's groups.
+	// ApartEach means that the API describes topics or groups, and that neither cluster refuses it. The front treats each topic or group
+	// according to the cluster that its wave currently uses. Metadata creates a topic only on that cluster, and DescribeConfigs returns the
+	// topic's configs from that cluster. ListGroups omits the other cluster's groups.
 	ApartEach
 )
 

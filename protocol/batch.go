@@ -88,8 +88,9 @@ var (
 	ErrEmptyBatch = errors.New("record batch without records")
 	// ErrHoles marks a batch with fewer records than offsets. Brokers refuse it, so Densify it first.
 	ErrHoles = errors.New("record batch with holes")
-	// ErrLogAppendTime marks a batch of the timestamp type LogAppendTime. Brokers refuse such a batch, or replace its append time with the
-	// producer's times. So convert it with Densify first.
+	// ErrLogAppendTime marks a batch of the timestamp type LogAppendTime, which can't be produced as it is. A broker either refuses it, or
+	// loses the append time and goes by the records' original timestamps. [Densify] converts such a batch by writing the append time into
+	// each record.
 	ErrLogAppendTime = errors.New("record batch with timestamp type LogAppendTime")
 )
 

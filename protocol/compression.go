@@ -34,8 +34,8 @@ const (
 	// allocated for it.
 	snappyMaxRatio = 24
 
-	// zstd applies its memory limit to a frame's declared window too, and small batches declare large windows. RFC 8878 recommends that
-	// every decoder support 8 MiB.
+	// zstdMinMemory is the lowest memory limit that the zstd decoder is given. The decoder refuses a frame whose declared window exceeds
+	// the limit, and even small batches declare large windows. RFC 8878 recommends that every decoder support 8 MiB.
 	zstdMinMemory = 8 << 20
 
 	keepScratch = 4 << 20 // larger buffers are not kept for the next batch

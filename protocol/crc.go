@@ -34,7 +34,8 @@ func crcShift(crc uint32, n uint64) uint32 {
 // tables total 24 KiB.
 const crcDigit = 11
 
-// crcPowers[i][d] is x^(8·d·2^(11·i)) mod P: one factor per digit of the length.
+// crcPowers holds the factors with which crcShift advances a CRC over n bytes. crcShift splits n into digits of 11 bits. If digit i has the
+// value d, its factor is crcPowers[i][d] = x^(8·d·2^(11·i)) mod P, where P is the CRC's polynomial.
 var crcPowers = makeCRCPowers()
 
 func makeCRCPowers() (t [3][1 << crcDigit]uint32) {
@@ -66,8 +67,8 @@ func (b Batch) CheckCRC() bool { return crc32.Checksum(b[offAttributes:], crcTab
 
 func (b Batch) putCRC(c uint32) { binary.BigEndian.PutUint32(b[offCRC:], c) }
 
-// headCRC returns the CRC of the header's bytes 21–56. These bytes include both the attributes and the producer fields, so writing or
-// removing a [Stamp] needs only one update of the batch's CRC.
+// headCRC returns the CRC of the header's bytes 21–56. These include the attributes and the producer fields, which the mirror and the proxy
+// change. From this value before and after a change, fixCRC corrects the batch's CRC in one step, without reading the records.
 func (b Batch) headCRC() uint32 { return crc32.Update(0, crcTable, b[offAttributes:offNumRecords]) }
 
 // fixCRC updates the CRC field after a change in bytes 21–56. before is the result of headCRC before the change. If the batch's CRC was

@@ -38,10 +38,12 @@ const DeltaHeader = "lockstep.delta"
 // DefaultMaxOut limits the decompressed size of a batch, in bytes, for the functions that take no limit.
 const DefaultMaxOut = 128 << 20
 
-// Densify converts a batch with holes or with LogAppendTime into a batch that WriteStamp accepts. The result has the same records and codec
-// and a new CRC, and shares no memory with b. If b needs no conversion, Densify returns b itself. logAppend must equal b.LogAppendTime().
-// In the [Stamp] that the caller then writes, the flag log-append-time must equal logAppend, and the flag renumbered must equal
-// b.HasHoles().
+// Densify converts a batch that a broker would not accept as it is, because the batch has holes or the timestamp type LogAppendTime. It
+// numbers the records consecutively, and writes the append time into each record. The result has the same records and codec and a new CRC,
+// and shares no memory with b. If b needs no conversion, Densify returns b itself. logAppend must equal b.LogAppendTime().
+//
+// The caller must store the conversion in the flags of the [Stamp] that it writes into the result's header. It sets the flag "renumbered"
+// if b has holes, and the flag "log-append-time" if logAppend is true.
 //
 // Densify checks the CRC before it converts, and returns ErrCRC, so that a corrupt batch never gets a valid CRC. It returns ErrControlBatch
 // or ErrEmptyBatch for batches to skip, and ErrCorruptBatch or ErrCodec for unreadable ones. It returns ErrTooLarge if the records
@@ -50,10 +52,12 @@ func Densify(b Batch, logAppend bool, maxOut int) (Batch, error) {
 	return NewRecoder(maxOut).Densify(b, logAppend)
 }
 
-// Undensify reverses the renumbering of Densify. It returns the batch as the source had it, with base offset v, the given leader epoch, and
-// producer fields of -1. logAppend is the flag log-append-time of the batch's [Stamp]. The result shares no memory with b, and a batch that
-// the cleaner has emptied stays empty. The errors are ErrCRC, ErrCodec, ErrTooLarge and ErrCorruptBatch, which also covers a missing
-// DeltaHeader.
+// Undensify restores a mirrored batch that had holes on the source. [Densify] has numbered the batch's records consecutively, and stored
+// their original offsets in a record header (DeltaHeader). Undensify returns the batch as the source had it, with base offset v, the given
+// leader epoch, and producer fields of -1. logAppend says that the source's batch had the timestamp type LogAppendTime.
+//
+// The result shares no memory with b, and a batch that the cleaner has emptied stays empty. The errors are ErrCRC, ErrCodec, ErrTooLarge
+// and ErrCorruptBatch, which is also returned if the record header is missing.
 func Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batch, error) {
 	return NewRecoder(DefaultMaxOut).Undensify(b, v, epoch, logAppend)
 }
@@ -153,7 +157,8 @@ func (r *Recoder) Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batc
 	}
 	previous, last := int32(-1), int32(-1)
 	err := r.rebuild(b, func(rec *RecordView) error {
-		// Records with different times come from a merged batch. Such a batch stays CreateTime, and ByAppendTime splits it later.
+		// A LogAppendTime batch has one timestamp for all its records. If the records' times differ, the mirror has merged several such
+		// batches. The result then keeps the type CreateTime until ByAppendTime splits it.
 		logAppend = logAppend && b.Timestamp(*rec) == b.MaxTimestamp()
 		headers, delta, l, err := rec.splitDeltaHeader()
 		if err != nil {
@@ -243,7 +248,8 @@ func (r *Recoder) rebuild(b Batch, f func(*RecordView) error) error {
 	return r.forEachRecord(b, f)
 }
 
-// appendRecord appends rec with the given encoded headers. Unless deltaValue is nil, it adds a DeltaHeader with that value.
+// appendRecord appends rec with the given encoded headers. Unless deltaValue is nil, it adds one more record header with that value. This
+// header (DeltaHeader) preserves the record's offset on the source.
 func (r *Recoder) appendRecord(rec *RecordView, headers, deltaValue []byte) {
 	numHeaders := int64(rec.NumHeaders)
 	size := 1 + varintSize(rec.TimestampDelta) + varintSize(int64(rec.OffsetDelta)) + len(rec.keyValue) + len(headers)
@@ -308,7 +314,8 @@ func (b Batch) compressionRatio() int {
 // renewCRC recomputes the CRC. The caller must have checked the CRCs of the batches from which b was made.
 func (b Batch) renewCRC() { b.putCRC(crc32.Checksum(b[offAttributes:], crcTable)) }
 
-// splitDeltaHeader parses the record's last header, which must be a DeltaHeader. It also returns the headers that precede the DeltaHeader.
+// splitDeltaHeader parses the header that Densify has appended to the record (DeltaHeader). It returns the record's other headers, the
+// record's offset delta on the source, and the lastOffsetDelta of the source's batch.
 func (r *RecordView) splitDeltaHeader() (headers []byte, delta, last int32, err error) {
 	in := recordReader{b: r.Headers}
 	var key, value []byte

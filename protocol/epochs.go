@@ -132,8 +132,8 @@ func (e *epochPatcher) share(key, version int16) {
 				e.nullableString()
 			}
 			e.i32() // leader
-			// With this error, the broker sends the epoch 0. Raising that epoch would reveal to an unauthorised client that the topic is
-			// mirrored.
+			// With TOPIC_AUTHORIZATION_FAILED, the broker sends the leader epoch 0, which must stay unchanged. A translated epoch would
+			// reveal to an unauthorised client that the topic is mirrored.
 			if code == topicAuthorizationFailed {
 				e.i32()
 			} else {

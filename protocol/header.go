@@ -10,7 +10,7 @@ import (
 var (
 	// ErrUnknownAPI means that the key is not in the API table, so the header's length is unknown.
 	ErrUnknownAPI = errors.New("unknown api key")
-	// ErrUnknownVersion means that the version is outside the reviewed range of its [API].
+	// ErrUnknownVersion means that the request's version is newer than those that the proxy supports for its [API].
 	ErrUnknownVersion = errors.New("api version is outside the reviewed range")
 	// ErrHeader means that the header is malformed.
 	ErrHeader = errors.New("bad header")
@@ -74,7 +74,7 @@ func ParseRequestHeader(frame []byte) (RequestHeader, error) {
 	return h, nil
 }
 
-// AppendRequestHeader appends a request header. It encodes a nil clientID as null. key must be in the table.
+// AppendRequestHeader appends a request header. It encodes a nil clientID as null. key must be an API key that [LookupAPI] knows.
 func AppendRequestHeader(dst []byte, key, version int16, correlationID int32, clientID []byte) []byte {
 	dst = appendI16(dst, key)
 	dst = appendI16(dst, version)

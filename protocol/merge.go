@@ -61,7 +61,8 @@ func (r *Recoder) Merge(list []Batch) (Batch, error) {
 	return r.MergeAs(codec, list)
 }
 
-// MergeAs is like Merge, but compresses the result with the given codec. Neighbouring batches need to satisfy only Adjoins.
+// MergeAs joins batches into one, like [Recoder.Merge], but compresses the result with the given codec. The input batches may have
+// different codecs ([Batch.Adjoins]).
 func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	if len(list) == 0 {
 		return nil, ErrEmptyBatch
@@ -91,7 +92,8 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 	offset := int32(0)
 	latest := first.MaxTimestamp()
 	for _, b := range list {
-		if !b.CheckCRC() { // checked just before the copy, so that the copy finds the batch in the processor's cache
+		if !b.CheckCRC() {
+			// The CRC is checked here, just before the records are read, so that they are still in the processor's cache.
 			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())
 		}
 		data := []byte(b[BatchHeaderSize:])
@@ -147,7 +149,8 @@ func (b Batch) JoinsWith(next Batch) bool {
 	return b.Codec() == next.Codec() && b.Precedes(next)
 }
 
-// Precedes is like [Batch.JoinsWith], but allows different codecs, as [Recoder.MergeSparseAs] does.
+// Precedes reports, from the headers alone, whether [Recoder.MergeSparseAs] can append next to b. next must lie after b, but holes and
+// different codecs are allowed. Neither batch may be a control batch, be empty, use LogAppendTime or have a delete horizon.
 func (b Batch) Precedes(next Batch) bool {
 	return b.NextOffset() <= next.BaseOffset() && b.sparseMergeable() && next.sparseMergeable()
 }
@@ -158,8 +161,8 @@ func (b Batch) rewritable() bool {
 	return !b.IsControl() && b.NumRecords() > 0 && !b.HasDeleteHorizon()
 }
 
-// MergeSparse is like Merge, but allows holes in and between the batches: neighbouring batches need to satisfy only JoinsWith. The result's
-// records are renumbered, as [Densify] would do for a single source batch that covers all the offsets.
+// MergeSparse joins batches into one, and allows holes in and between them. [Batch.JoinsWith] must hold for each pair of neighbours. The
+// result's records are numbered consecutively. Each record gets a header with its original offset, in the same format as with [Densify].
 func (r *Recoder) MergeSparse(list []Batch) (Batch, error) {
 	codec, err := commonCodec(list)
 	if err != nil {
@@ -168,8 +171,9 @@ func (r *Recoder) MergeSparse(list []Batch) (Batch, error) {
 	return r.MergeSparseAs(codec, list)
 }
 
-// MergeSparseAs is like MergeSparse, but compresses the result with the given codec. Neighbouring batches need to satisfy only Precedes or
-// PrecedesAppended.
+// MergeSparseAs joins batches into one despite holes, like [Recoder.MergeSparse], but compresses the result with the given codec. The input
+// batches may have different codecs. Either none of them has LogAppendTime ([Batch.Precedes]), or all of them have
+// ([Batch.PrecedesAppended]).
 func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 	if len(list) == 0 {
 		return nil, ErrEmptyBatch
@@ -228,8 +232,8 @@ func fitsSparse(list []Batch, i int) bool {
 	b := list[i]
 	switch {
 	case i > 0 && !list[i-1].Precedes(b) && !list[i-1].PrecedesAppended(b):
-		// The batch can't follow the previous batch: their offsets overlap, only one of the two has LogAppendTime, or one is not
-		// rewritable.
+		// The batch can't follow the previous batch. Their offsets overlap, or only one of the two has LogAppendTime, or one of them is a
+		// control batch, is empty or has a delete horizon.
 		return false
 	case !b.rewritable():
 		// The batch is a control batch, is empty, or has a delete horizon. A merged batch could not preserve any of that.
@@ -241,8 +245,8 @@ func fitsSparse(list []Batch, i int) bool {
 	return true
 }
 
-// appendShifted appends the n records in data, whose offset deltas must be 0, 1, 2 …. It adds ms to their timestamp
-// deltas and offset to their offset deltas.
+// appendShifted appends the n records in data to dst, and shifts their deltas. Each timestamp delta grows by ms milliseconds, and each
+// offset delta by the value of offset. The offset deltas in data must be 0, 1, 2 ….
 func appendShifted(dst, data []byte, n int32, ms int64, offset int32) ([]byte, error) {
 	in := recordReader{b: data}
 	for i := range n {

@@ -15,9 +15,11 @@ func (b Batch) PrecedesAppended(next Batch) bool {
 	return b.NextOffset() <= next.BaseOffset() && b.rewritable() && next.rewritable()
 }
 
-// ByAppendTime splits a merged batch by timestamp. b must be a result of Undensify with logAppend set. If b's records have different
-// timestamps, the result is a sequence of batches with LogAppendTime, one for each timestamp. Batches that end at or below offset from are
-// omitted. If all records have the same timestamp, the result is b.
+// ByAppendTime splits a batch into which the mirror has merged several LogAppendTime batches. It returns one LogAppendTime batch for each
+// timestamp of b's records. The parameter from is the first offset that the reader wants, and batches that lie wholly below it are omitted.
+// If all records have the same timestamp, the result is b.
+//
+// The caller must first restore b's source offsets, by calling [Undensify] with logAppend set.
 func (r *Recoder) ByAppendTime(b Batch, from int64) ([]byte, error) {
 	if b.LogAppendTime() || b.NumRecords() == 0 {
 		return b, nil

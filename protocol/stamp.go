@@ -14,16 +14,17 @@ import (
 // negative. Package epoch defines Flags and Hole.
 type Stamp struct {
 	V int64 // the base offset on the source, 0 … 2^50-1
-	// the number of source offsets without a record before V, counted from the end in the previous batch's header; 255 means that many or
-	// more
+	// Hole is the number of unused source offsets between the previous batch and this one. The previous batch's end is taken to be its V
+	// plus the number of offsets in its header. A value of 255 means 255 or more.
 	Hole  uint8
 	Flags uint8 // 5 bits
 	Gen   int16 // the generation: the number of the log range (span) that the batch belongs to, >= 0
 	Epoch int32 // leader epoch on the source, >= 0
 }
 
-// These constants give the layout of the number x that is stored as producerId = -(2+x). The low 50 bits are V, the next 8 bits are Hole,
-// and the next 5 bits are Flags.
+// The mirror packs three fields of a [Stamp] into one number x, and stores -(2+x) as the batch's producer id. These constants give the
+// layout of x. The low 50 bits are the source offset (V), the next 8 bits count the unused offsets before the batch (Hole), and the next 5
+// bits are the flags.
 const (
 	stampHoleShift = 50
 	stampFlagShift = 58
@@ -53,11 +54,12 @@ func (s Stamp) producerID() int64 {
 	return -(2 + (s.V | int64(s.Hole)<<stampHoleShift | int64(s.Flags)<<stampFlagShift))
 }
 
-// WriteStamp prepares a source batch for Produce, in place. It writes s into the header. As brokers require, it also sets the base offset
-// to 0 and clears the transactional bit. It updates the CRC without recomputing it, so a corrupt batch stays detectable.
+// WriteStamp prepares a source batch for Produce, in place. It writes s, which has the batch's source offset and leader epoch, into the
+// header. As brokers require, it also sets the base offset to 0 and clears the transactional bit. It adjusts the CRC only for the changed
+// bytes, so a corrupt batch still has a wrong CRC afterwards.
 //
 // On an error the batch is unchanged. ErrStamp means that s is out of range. ErrControlBatch and ErrEmptyBatch mean that the batch must be
-// skipped. ErrHoles and ErrLogAppendTime mean that the batch needs Densify first.
+// skipped. ErrHoles and ErrLogAppendTime mean that the records must first be rewritten with [Densify].
 func (b Batch) WriteStamp(s Stamp) error {
 	if err := s.check(); err != nil {
 		return err
@@ -111,8 +113,8 @@ func (b Batch) ReadStamp() (Stamp, bool) {
 // CRC. If the batch's [Stamp] has the flag renumbered, use Undensify instead. If it has the flag log-append-time, use RestoreLogAppend.
 func (b Batch) Restore(v int64, epoch int32) { b.restore(v, epoch, 0) }
 
-// RestoreLogAppend is like Restore, but also sets the timestamp type back to LogAppendTime. It is for a batch whose [Stamp] has the flag
-// log-append-time and not the flag renumbered.
+// RestoreLogAppend gives a mirrored batch the source's base offset v and leader epoch, like [Batch.Restore]. It also sets the timestamp
+// type back to LogAppendTime, for a batch that had this type on the source. If the batch had holes on the source, use [Undensify] instead.
 func (b Batch) RestoreLogAppend(v int64, epoch int32) { b.restore(v, epoch, attrLogAppendTime) }
 
 func (b Batch) restore(v int64, epoch int32, attributes int16) {
@@ -123,9 +125,8 @@ func (b Batch) restore(v int64, epoch int32, attributes int16) {
 	b.SetBase(v, epoch)
 }
 
-// Bare sets the producer fields to -1 and clears the transactional bit, in place,
-// and updates the CRC. After that, a source batch and its restored copy have the
-// same bytes from the CRC on.
+// Bare removes the producer's data from the header, in place: it sets the producer fields to -1, clears the transactional bit, and updates
+// the CRC. A source batch then has the same bytes, from the CRC on, as the mirrored batch that consumers get from the proxy.
 func (b Batch) Bare() {
 	before := b.headCRC()
 	b.setAttributes(b.Attributes() &^ attrTransactional)
@@ -137,8 +138,8 @@ func (b Batch) Bare() {
 // That leaves out base offset, size and leader epoch.
 func (b Batch) SameContent(o Batch) bool { return bytes.Equal(b[offCRC:], o[offCRC:]) }
 
-// SetBase sets the base offset and the leader epoch, which the CRC does not cover. A batch that a client wrote after a failover needs no
-// other change before a consumer gets it.
+// SetBase sets the base offset and the leader epoch, which the CRC does not cover. The proxy needs nothing more for a batch that a client
+// wrote after a failover. A mirrored batch needs [Batch.Restore] instead, which also resets the producer fields.
 func (b Batch) SetBase(v int64, epoch int32) {
 	b.putInt64(offBaseOffset, v)
 	b.putInt32(offLeaderEpoch, epoch)

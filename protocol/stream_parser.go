@@ -35,7 +35,7 @@ const (
 	skimTags                     // tagged fields
 	skimVarint                   // an unsigned varint
 	skimSized                    // a length followed by that many bytes, as in the content of a tagged field
-	skimID                       // a topic id, which must lie within one chunk
+	skimID                       // a topic id, whose 16 bytes must arrive in one call of feed
 	skimOptional                 // a nullable struct of elem
 )
 

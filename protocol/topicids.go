@@ -26,8 +26,9 @@ var (
 		elem: sequence(idPartitions),
 	})
 
-	// idShapes lists the layouts for each API key, newest version first. ShareFetch and ShareAcknowledge are missing because their handlers
-	// keep the ids in a session. CreateTopics is missing because it never creates a mirrored topic.
+	// idShapes says where the topic ids lie in each API's messages, so that the proxy can replace them. It is indexed by API key, and lists
+	// the newest version first. ShareFetch and ShareAcknowledge are missing because their own handlers, which keep the ids in a session,
+	// deal with them. CreateTopics is missing because only mirrored topics' ids are replaced, and it never creates a mirrored topic.
 	idShapes = [len(table)][]idShape{
 		KeyProduce: {{
 			13, sequence(bytesField, fixed(2+4), array(idField, array(fixed(4), bytesField, tagsField), tagsField)),

@@ -250,8 +250,8 @@ func (t Tags) Get(tag uint32) ([]byte, bool) {
 	return nil, false
 }
 
-// add appends one raw field. The first field aliases the message and has no spare capacity. So adding a second field copies the first, and
-// never writes into the message.
+// add appends one encoded tagged field to t. raw points into the message that is being parsed, and must have no spare capacity. The first
+// call stores raw without copying it. The append in a second call then has to allocate, and so never overwrites the message.
 func (t *Tags) add(raw []byte) {
 	t.Count++
 	if t.Raw == nil {

@@ -50,8 +50,9 @@ func (v *versionRanges) intersect(o *versionRanges) *versionRanges {
 	return out
 }
 
-// covers reports whether a client that was offered the versions o can continue with a broker that supports the versions v. Clients choose
-// the newest version that they can. An API that is missing from v is ignored, because a new connection would not bring it back.
+// covers reports whether a client that was offered the versions o can keep its connection with a broker that supports the versions v. The
+// client uses the newest version of each API in o, so v must support that version. If v lacks an API altogether, covers ignores that API,
+// because reconnecting would not help the client.
 func (v *versionRanges) covers(o *versionRanges) bool {
 	if v == nil {
 		return false
@@ -106,9 +107,9 @@ func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error)
 
 // isTransactionsV2 reports whether the feature f makes producers leave out AddPartitionsToTxn (KIP-890).
 //
-// A front hides this feature if the other cluster doesn't have it, because producers don't return to the old protocol after a switch.
-// franz-go never returns (tx890p2 in kgo/txn.go). Java returns only if the new cluster's count of feature changes is higher
-// (TransactionManager.maybeUpdateTransactionV2Enabled).
+// If the other cluster lacks this feature, a front hides the feature, because producers don't fall back to the old protocol after a switch.
+// franz-go never falls back (tx890p2 in kgo/txn.go). Java falls back only if the new cluster's epoch of finalized features is higher than
+// the old cluster's (TransactionManager.maybeUpdateTransactionV2Enabled).
 func isTransactionsV2(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
 	return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
 }

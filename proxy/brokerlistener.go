@@ -15,11 +15,12 @@ type BrokerListener struct {
 	Swap bool
 }
 
-// address converts the address at which Lockstep itself reaches a broker into the address to dial for clients.
+// address returns the broker address that the proxy dials on a client's behalf. The argument is the address at which Lockstep's own
+// connections reach that broker.
 func (b BrokerListener) address(own string) string { return network.WithPort(own, b.Port) }
 
-// checkUniqueAddress returns an error if replacing the port would give broker id the same address as another broker. Clients would then
-// never find their partitions' leaders.
+// checkUniqueAddress returns an error if b.Port is set, and the given broker shares its host with another broker. The proxy would dial both
+// brokers at the same host and port, so clients would never find their partitions' leaders.
 func (b BrokerListener) checkUniqueAddress(t *topology, id int32, addr string) error {
 	for other, broker := range t.snap.Load().brokers {
 		if b.Port != 0 && other != id && b.address(broker.addr) == b.address(addr) {

@@ -26,7 +26,8 @@ type needsSampler struct {
 	diverted *divertedLogin // not nil while the client's login is sent to the other cluster
 }
 
-// beginSampling starts or restarts the sampling of the session. It is called whenever the session gets a broker or another front.
+// beginSampling starts to read a sample of the client's requests, to learn which APIs, rights and logins the client relies on. The sampling
+// starts anew whenever the session connects to a broker, or is assigned to a different front.
 func (s *session) beginSampling() {
 	if s.front == nil || s.p.needs == nil || s.route == nil {
 		return
@@ -42,8 +43,11 @@ func (s *session) beginSampling() {
 	h.setLoginIdentity()
 }
 
-// setLoginIdentity fills in the parts of the client's identity that don't come from SASL: the certificate's subject and the listener. If
-// any listener has its own settings for reaching the brokers ([needs.Routes]), these parts are the same for both clusters.
+// setLoginIdentity fills in the parts of the client's identity that don't come from SASL: the certificate's subject and the listener.
+//
+// Normally the subject is the one that the proxy presents to the current broker. But a listener can be configured to reach each cluster in
+// a different way ([needs.Routes]). If any listener has such settings, the identity names the client's listener and the client's own
+// certificate instead, which are the same for both clusters.
 func (h *needsSampler) setLoginIdentity() {
 	s := h.s
 	if !slices.ContainsFunc(s.p.listeners, func(l *listener) bool { return l.At != [2]BrokerListener{} }) {
@@ -63,7 +67,8 @@ func (h *needsSampler) setLoginIdentity() {
 	}
 }
 
-// endSampling ends the sampling. It is called when the session gives up its broker connection.
+// endSampling stops reading samples of the client's requests, and wipes any SASL token that was kept. It is called when the session gives
+// up its broker connection.
 func (s *session) endSampling() {
 	if h := s.frontState.sampler; h != nil {
 		s.p.needs.Release(h.connNeeds, time.Now())
@@ -185,9 +190,12 @@ func (h *needsSampler) sampleRequest(head *requestHead, start []byte) {
 	}
 }
 
-// sampleStreamed passes b, the start of a response that is about to stream, to the sampler. It reports whether the response must be
-// buffered instead, so that the sampler can read it whole. A response with records is never buffered for the sampler. If b holds only a
-// part of such a response, the sampler assumes that the broker has authorised the request.
+// sampleStreamed passes the start of a response, b, to the sampler, which finds out what the client relies on. The proxy would normally
+// relay this response without buffering it. sampleStreamed returns true if the response must be buffered after all, so that the sampler can
+// read it whole.
+//
+// The sampler reads a response to learn whether the broker has authorised the request. A response with records is never buffered for that
+// purpose. If b holds only a part of such a response, the request counts as authorised.
 func (s *session) sampleStreamed(a *inflightRequest, size int, b []byte) (buffer bool) {
 	h := s.frontState.sampler
 	switch {

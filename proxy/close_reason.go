@@ -46,7 +46,8 @@ const (
 	ReasonLoginTrial        // an operator has asked to try the client's login at the other cluster
 	ReasonLoginRefused      // the login that Lockstep verifies is wrong or missing, or its user has been removed
 	ReasonBrokerLoginFailed // Lockstep could not log in at the broker on the client's behalf
-	// the authority of the client's certificate is no longer trusted, or the subject of broker_certificate has changed
+	// The CA of the client's certificate is no longer trusted. Or the certificate that the proxy presents to the brokers
+	// (broker_certificate) was replaced by one with a different subject.
 	ReasonCertificateRemoved
 	numReasons
 )
@@ -87,8 +88,9 @@ type warnLimiter struct {
 
 const warnInterval = 10 * time.Second
 
-// level returns the log level for a connection that closes now. With a warning, it also returns how many lines went to
-// debug level since the last one.
+// level returns the level at which to log that a connection has closed for reason r. Expected reasons get debug level. Other reasons get a
+// warning, at most once in warnInterval. With a warning, skipped is the number of warnings that were lowered to debug level since the
+// previous warning.
 func (c *warnLimiter) level(r CloseReason, now time.Time) (level slog.Level, skipped int64) {
 	if r.expected() {
 		return slog.LevelDebug, 0
@@ -124,9 +126,11 @@ func reasonOf(f virtual.Fault) CloseReason {
 	return ReasonInternal
 }
 
-// invitesRetry reports whether the client should be made to retry, because it has done nothing wrong and a new connection may work. That is
-// not so after an orderly close by the broker. Such a close may mean that the client has not logged in, so the client must see an orderly
-// close too.
+// invitesRetry reports whether the proxy should close the connection in a way that makes the client retry, such as a TCP reset. That is
+// right if the client has done nothing wrong, and a new connection may work.
+//
+// If the broker has closed in an orderly way, the result is false. A broker may close in that way because the client has not logged in, and
+// the proxy must not hide that signal from the client.
 func (r CloseReason) invitesRetry(err error) bool {
 	switch r {
 	case ReasonConnectFailed, ReasonBrokerLoginFailed, ReasonSwitched, ReasonDraining, ReasonViewStale, ReasonCertificateRemoved:

@@ -2,9 +2,9 @@ package proxy
 
 import "github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 
-// inviteRetry makes the client retry when its connection ends before the first response. franz-go takes an orderly close at that time for
-// missing TLS or a missing login, and fails its records (ErrFirstReadEOF in kgo/broker.go). But it retries after a TCP reset, and after an
-// incomplete ApiVersions response. A reset is safe here, because there is no unread response that it could destroy.
+// inviteRetry makes the client retry when its connection ends before the first response. If such a connection closes in an orderly way,
+// franz-go concludes that TLS or a login is missing, and fails its records (ErrFirstReadEOF in kgo/broker.go). But franz-go retries after a
+// TCP reset, and after an incomplete ApiVersions response. A reset is safe here, because there is no unread response that it could destroy.
 func (s *session) inviteRetry() {
 	s.sendFirstByte()
 	if !s.sentFirstByte {
@@ -12,9 +12,12 @@ func (s *session) inviteRetry() {
 	}
 }
 
-// sendFirstByte sends the first byte of the first response early, if the client is behind a load balancer. That byte is zero for any
-// response below 16 MiB. The client then sees a close as an incomplete response, and retries. A TCP reset would not work, because HAProxy
-// turns it into an orderly close. HAProxy also closes in that way by itself when the instance is no longer ready (W37).
+// sendFirstByte sends the first byte of the first response before the broker has responded, if the client is behind a load balancer. That
+// byte is zero for any response below 16 MiB.
+//
+// If a connection closes before any response, franz-go blames its own settings and fails its records. After this byte, it sees an
+// incomplete response instead, and retries. A TCP reset would cause a retry too, but HAProxy turns a reset into an orderly close. HAProxy
+// also closes connections in an orderly way when the instance is no longer ready (W37).
 func (s *session) sendFirstByte() {
 	if s.listener.ProxyProtocol != ProxyOff && s.requests == 0 && !s.sentFirstByte {
 		s.sentFirstByte = true

@@ -22,8 +22,9 @@ type cluster struct {
 	seats     seatnote.Reader // reads the group members' seats from the ledger; zero unless the cluster has a ledger
 	members   seats.MemberTable
 
-	tls         func(addr string) *tls.Config            // settings for the broker connections of clients; nil means plaintext
-	listenerTLS map[string]func(addr string) *tls.Config // replaces tls for the clients of single listeners, by Listener.Address
+	tls func(addr string) *tls.Config // settings for the broker connections of clients; nil means plaintext
+	// listenerTLS overrides the field tls for the clients of individual listeners. Its key is Listener.Address.
+	listenerTLS map[string]func(addr string) *tls.Config
 }
 
 // route is the target to which a listener passes its clients: a cluster, together with the handler that translates requests and responses
@@ -31,14 +32,16 @@ type cluster struct {
 type route struct {
 	*cluster
 	handler requestHandler
-	policy  zeroloss.ReleasePolicy // decides which responses zero loss holds; nil if none is ever held
-	// If through is set, each client's session connects to a second session of this proxy instead of a broker. That second session uses the
-	// route in through.
-	through     *route
-	plain       bool        // the handler has no state that belongs to one front, so fronts can share this route
-	epochRaise  int32       // added to the leader epochs that clients see (see Front.Open)
-	movedAt     time.Time   // when the clients were moved here from the other cluster, or zero
-	warnedAcks0 atomic.Bool // the log has warned that records with acks=0 may have been lost when the clients left this route
+	// policy decides which responses are held until the other cluster has their records (zero_loss). If it is nil, no response is held.
+	policy zeroloss.ReleasePolicy
+	// through is set if requests must pass two handlers, because a session has only one. The client's session then connects to a second
+	// session within this proxy, and that session connects to the broker. The field holds the second session's route.
+	through    *route
+	plain      bool      // the handler has no state that belongs to one front, so fronts can share this route
+	epochRaise int32     // added to the leader epochs that clients see (see Front.Open)
+	movedAt    time.Time // when the clients were moved here from the other cluster, or zero
+	// warnedAcks0 is set once the proxy has logged that records with acks=0 may have been lost when the clients left this route.
+	warnedAcks0 atomic.Bool
 	// workersDeadline is how long after movedAt Kafka Connect's workers must wait before they may form their group. It is 0 until the first
 	// worker has tried.
 	workersDeadline atomic.Int64

@@ -40,7 +40,8 @@ func (s *session) checkAge(lim *Limits, now time.Time) {
 	over, limited := s.overAge(lim, now)
 	s.closeWhenIdle = limited && over >= 0
 
-	// A session that has not been idle since it reached its maximum age takes no further requests after DrainTimeout.
+	// A session that has reached its maximum age closes as soon as it is idle. If it is still open DrainTimeout later, it stops taking
+	// requests.
 	neverIdle := s.closeWhenIdle && over >= lim.DrainTimeout
 	s.draining = s.draining || neverIdle
 }

@@ -28,7 +28,9 @@ func (s *session) stalledFrame(now time.Time, limit time.Duration) bool {
 		st.frame = 0
 		return false
 	}
-	frame := 2*s.requests + 1 // a request is counted when its header has arrived
+	// This number identifies the half-received request. s.requests grows only when a request's header is complete, so the number is even
+	// during the header, and odd during the body.
+	frame := 2*s.requests + 1
 	if len(s.req.carry) > 0 {
 		frame++
 	}

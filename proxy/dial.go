@@ -12,9 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// dialTimeout limits the time for connecting to one address. Limits.HandshakeTimeout limits all tries for one client together. At the last
-// address, the TLS handshake may use all the remaining time. A broker is slow when many clients arrive at once, and a new handshake would
-// only add to its load.
+// dialTimeout limits the time for connecting to one broker address. Limits.HandshakeTimeout limits all tries for one client together.
+//
+// If no other address is left to try, the TLS handshake may exceed dialTimeout. A broker's handshakes are slow when many clients arrive at
+// once, and starting again would only add to its load.
 const dialTimeout = 3 * time.Second
 
 // dialBroker connects to broker id at its current address. For id -1 it tries every bootstrap address and then every
@@ -102,7 +103,8 @@ func (s *session) dial() {
 	to := s.route.cluster
 	through := s.route.through
 	id := s.brokerID
-	// The subjects of the proxy's certificates are read before the TLS handshake, so that a change during the handshake is noticed later.
+	// The session ends if the certificate that the proxy presents to the broker is replaced by one with a different subject
+	// (recheckCertificates). The subjects are remembered before the TLS handshake, so that a replacement during the handshake counts too.
 	s.certs.brokerSubjects = s.presentedSubjects(to)
 	ctx, cancel := context.WithTimeout(s.p.ctx, s.p.limits().HandshakeTimeout)
 	s.dialing = cancel

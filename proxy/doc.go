@@ -14,8 +14,8 @@
 //     clients of closed connections try again.
 //   - front*.go let a listener pass its clients on to either of two clusters.
 //
-// The names of the other files begin with their subject: switch, members, producers, waves, zeroloss, logins or clients. Each subject has a
-// folder in the repository's internal, with the rest of its code and a README.
+// The names of the other files begin with the feature that they belong to: switch, members, producers, waves, zeroloss, logins or clients.
+// Each feature also has a folder under the repository's top-level directory internal/, with the rest of its code and a README.
 //
 // The packages below this one have one job each:
 //
@@ -26,7 +26,7 @@
 //   - eventloop has the loops, timers, sockets and TLS.
 //   - proxytest simulates a destination for the tests.
 //
-// # The order in which a request meets the subjects
+// # The steps that a request goes through
 //
 //  1. If the proxy verifies the client's login itself, it reads only the login's messages until the login has succeeded
 //     (logins_swap_client.go).
@@ -39,9 +39,10 @@
 //  5. A request that streams goes to the broker now. The guard and zero loss read a Produce while it passes (zeroloss_request.go).
 //  6. A buffered request is inspected for zero loss (zeroloss_request.go) and for the waves (waves_usage.go). Its member id is replaced
 //     with the id of the member's seat (members.go).
-//  7. If the guard, a handler or the zero-loss journal needs the request, the request waits for the responses to all earlier requests. Then
-//     the guard checks it (guard.go), and after that the handler serves it (exchange.go). If zero loss protects the request's transaction,
-//     the transaction's offsets or outcome are written to the journal (zeroloss_txn.go).
+//  7. If the guard or a handler needs the request, or the request must be stored on the other cluster, the request waits for the responses
+//     to all earlier requests. Then the guard checks it (guard.go), and after that the handler serves it (exchange.go). If zero loss
+//     protects the request's transaction, the transaction's offsets or outcome are written to the zero-loss journal, a topic on the other
+//     cluster (zeroloss_txn.go).
 //
 // On the way back, a response may be rewritten (response.go), and then held until the other cluster has its records (zeroloss_hold.go).
 //

@@ -70,8 +70,8 @@ func (p *Proxy) Hurry() { p.hurried.Store(true) }
 
 const (
 	hurryPoll = 2 * time.Millisecond
-	// hurryFirstRequest is how long a new connection may take to send its first request during a quick drain. If a connection closes before
-	// its first response, clients blame their TLS or SASL settings.
+	// hurryFirstRequest is how long a new connection may take to send its first request during a fast shutdown ([Proxy.Hurry]). If a
+	// connection closes before its first response, clients blame their TLS or SASL settings.
 	hurryFirstRequest = 50 * time.Millisecond
 	// hurryLinger is how long the last responses may take to reach their clients.
 	hurryLinger = 20 * time.Millisecond
@@ -113,8 +113,9 @@ func (p *Proxy) drainQuickly() {
 	}
 }
 
-// hurry drains the loop's sessions, and closes those whose open requests are all long polls. A session that is in the middle of receiving a
-// request is closed only if late is set.
+// hurry makes the sessions of this event loop take no more requests, for a fast shutdown. If a session awaits only long polls, hurry closes
+// it at once. A session that has received half a request is spared, unless late is set. late means that the shutdown has already lasted
+// longer than drainLinger.
 func (l *loop) hurry(late bool) {
 	for s := range l.sessions {
 		if s.requests == 0 && time.Since(s.started) < hurryFirstRequest {
@@ -155,9 +156,10 @@ func (p *Proxy) closeAll() {
 }
 
 // Drain waits for all client writes to mirrored topics that began before the call. A write has ended when it has its response or has lost
-// its connection. Later writes are checked against a ledger state that is at least as new as the caller's. So to acknowledge a new state,
-// the caller reads it, calls Drain, and only then acknowledges it. Drain may be called at any time and concurrently. It fails only when ctx
-// ends.
+// its connection. Drain may be called at any time and concurrently. It fails only when ctx ends.
+//
+// An instance calls Drain after it has read a partition's new state from the ledger, and before it confirms that state to the other
+// instances. When Drain returns, no write that an older state allowed is still under way.
 func (p *Proxy) Drain(ctx context.Context) error {
 	if p.handlers == nil {
 		return nil

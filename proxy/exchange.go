@@ -23,10 +23,12 @@ type exchange struct {
 	frame         []byte
 	localResponse []byte // a response that the proxy has prepared itself; if set, neither a handler nor the broker gets the request
 	ended         bool
-	since         int64    // how far the front had read the zero-loss journal when the exchange started
-	bodies        [][]byte // the brokers' responses to the handler's requests; their buffers are freed at the end
-	cancelTimers  []func()
-	onEnd         []func() // the functions that were passed to OnEnd
+	// since is how far the front had read the zero-loss journal when the exchange started. The journal is a topic on the other cluster, and
+	// this position is used to decide when a held response may be released.
+	since        int64
+	bodies       [][]byte // the brokers' responses to the handler's requests; their buffers are freed at the end
+	cancelTimers []func()
+	onEnd        []func() // the functions that were passed to OnEnd
 
 	guarded      bool       // package guard must first check whether the request is allowed
 	responseEdit moved.Edit // edits the response, for example to add the guard's refusals; may be nil
@@ -35,7 +37,8 @@ type exchange struct {
 	skipHandler bool                 // no handler needs to see the request
 
 	withheld func(held.Withheld) // the function that was passed to OnWithheld
-	headers  []held.BatchHeader  // the batch headers of a Produce, which zero loss needs to hold the response
+	// headers has the batch headers of a Produce. With zero_loss, they are needed while the response is held.
+	headers []held.BatchHeader
 
 	// endedNormally is set if the exchange ended without a close of the connection. Responses that arrive afterwards are discarded.
 	endedNormally bool
@@ -100,8 +103,8 @@ func (x *exchange) SendFrame(key, version int16, bufs [][]byte, cb func(body []b
 	x.sendToBroker(key, version, bufs, true, cb)
 }
 
-// sendToBroker sends a request to the broker, and calls cb with the response. fromHandler is set if a handler has created the request,
-// rather than the client.
+// sendToBroker sends a request to the broker, and calls cb with the response. fromHandler is false for the client's own request. It is true
+// for a request that the proxy's translating code (a requestHandler) has created.
 func (x *exchange) sendToBroker(key, version int16, bufs [][]byte, fromHandler bool, cb func(body []byte, err error)) {
 	if x.ended {
 		return
@@ -178,8 +181,8 @@ func (x *exchange) Reply(body [][]byte) {
 	s.enter()
 	defer s.leave()
 	if s.withholdsRecords(x.hdr.Key) {
-		// A handler may reply with records on the source too, because the source has mirrored topics after a failback. These records must
-		// be withheld like a broker's.
+		// A switch is under way, and these records could take the consumer beyond the offsets that the switch copies (W31). So the client
+		// gets no records. The proxy builds Fetch responses itself even on the source, because a failback leaves copies of topics there.
 		body = [][]byte{s.noRecordsBody(x.hdr.Version)}
 	} else if x.responseEdit != nil {
 		whole, err := x.responseEdit(bytes.Join(body, nil))
@@ -292,7 +295,8 @@ func (x *exchange) Post(f func()) {
 	})
 }
 
-// end ends the exchange. The session continues with its next request in the outermost call of session.leave.
+// end marks the client's request as finished. The session takes its next request only when it has finished handling the current event (see
+// session.leave).
 func (x *exchange) end() {
 	x.ended = true
 	x.endedNormally = true
@@ -302,8 +306,9 @@ func (x *exchange) end() {
 	x.release(true)
 }
 
-// release frees the exchange's buffers after the current event, because the caller may still use slices of them. reuse is false if the
-// connection closed during the exchange. Another goroutine may then still read the buffers, so they are left to the garbage collector.
+// release frees the buffers of the client's request and of the broker's responses. The buffers are freed only after the event loop's
+// current callback has returned, because the caller may still use slices of them. reuse is false if the connection closed while the request
+// was being handled. Another goroutine may then still read the buffers, so they are left to the garbage collector.
 func (x *exchange) release(reuse bool) {
 	for _, stop := range x.cancelTimers {
 		stop()

@@ -2,7 +2,7 @@ package proxy
 
 const (
 	initialFrameCap = 32 << 10 // the largest initial size of a buffer, even if the frame's size field announces more
-	maxKeptFrameCap = 1 << 20  // larger buffers are kept only until the next garbage collections
+	maxKeptFrameCap = 1 << 20  // Free buffers above this size go to a sync.Pool, which the garbage collector empties.
 	maxKeptFrames   = 16       // free buffers that each loop keeps
 	frameGrowBy     = 2
 )
@@ -20,8 +20,9 @@ func (l *loop) appendFrame(frame, b []byte, size int) []byte {
 	return append(frame, b...)
 }
 
-// countFrameBytes counts n bytes of a frame as buffered. size is the size of the whole frame. The bytes of large frames are also counted
-// separately, because the memory budget has already granted them.
+// countFrameBytes adds n bytes of a frame to the loop's count of buffered bytes. size is the size of the whole frame. Memory for a large
+// frame is reserved in advance, so its bytes are added to grantedBytes too. The memory limit subtracts grantedBytes, to avoid counting
+// those bytes twice.
 func (l *loop) countFrameBytes(n, size int) {
 	if size >= largeFrameBytes {
 		l.grantedBytes.Add(int64(n))

@@ -28,13 +28,13 @@ type Source struct {
 	// TLS returns the settings for a client's next connection to the broker at addr. The settings must not contain Lockstep's own
 	// certificate. If TLS is nil, these connections are plaintext.
 	TLS func(addr string) *tls.Config
-	// ListenerTLS replaces TLS for the clients of single listeners. Its keys are the listeners' Listener.Address.
+	// ListenerTLS overrides the field TLS for the clients of individual listeners. Its key is Listener.Address.
 	ListenerTLS map[string]func(addr string) *tls.Config
 	// ClientOptions set TLS and SASL for the proxy's own connection, which lists brokers and transactional ids.
 	ClientOptions []kgo.Opt
 	// View and Writer read and write the source's own ledger. They are set if another mirror of this process copies into the source. The
-	// front then serves the source's mirrored topics as it serves the destination's. Only [New] uses View and Writer, and with them
-	// [Front.SetSource] must not be called.
+	// front then translates the offsets of mirrored topics on the source too. Only [New] uses these two fields. If they were set for New,
+	// [Front.SetSource] must not be called later.
 	View   *ledger.View
 	Writer *ledger.Writer
 }
@@ -61,8 +61,9 @@ type Front struct {
 	rules        atomic.Pointer[waves.Rules]
 	parent       *Front // for a wave's front, the front of the wave's mirror; otherwise nil
 	waveSet      atomic.Pointer[waveFrontSet]
-	// throttledUntil is the time, in Unix nanoseconds, until which at least one client counts as throttled by a broker. It is set only on a
-	// mirror's front, and covers the clients of the mirror's waves too.
+	// throttledUntil is when the latest quota throttle of any client ends, plus throttleMemory, in Unix nanoseconds. After that time,
+	// Holdup need not search for throttled clients. The field is set only on a mirror's front, and covers the clients of the mirror's waves
+	// too.
 	throttledUntil atomic.Int64
 
 	settleLock  ctxsync.Lock
@@ -70,7 +71,8 @@ type Front struct {
 
 	mu        sync.Mutex // serialises changes of routing and source; event loops never take it
 	endSource context.CancelFunc
-	// the transactional ids that the other cluster had when Fence last began to make requests wait
+	// otherTxnIDs lists the transactional ids that existed, at the start of the latest switch, on the cluster to which the clients move. It
+	// is used to decide which moved producers must abort a transaction.
 	otherTxnIDs *switched.TxnIDSnapshot
 	dropped     bool                      // Drop was called since the last Open
 	writer      *ledger.Writer            // set by UseLedger
@@ -132,7 +134,8 @@ func (f *Front) SetSource(s Source) error {
 	return nil
 }
 
-// reroute moves the clients that are on the source to c, which reaches the source with new settings. The caller holds f.mu.
+// reroute makes the clients that are on the source use new broker connections. c holds the source's new addresses and settings. The caller
+// holds f.mu.
 func (f *Front) reroute(c *cluster) {
 	if g := f.routing.Load(); g.route != nil && g.route.side == epoch.SideSource {
 		f.setRouting(&routing{
@@ -184,8 +187,9 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 	f.setRouting(&routing{route: to, level: levelOpen})
 }
 
-// newRoute creates the route to the source or the destination, and chooses the handler that translates its requests and responses. The
-// source needs no handler unless the clients have been on the destination before.
+// newRoute creates the route to the source or the destination, and chooses the handler that translates its requests and responses. A source
+// without a ledger normally needs no handler. It gets one if the clients return from the destination, because they have seen higher leader
+// epochs there (W11).
 func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	r := &route{cluster: f.clusterOn(side), policy: f.policies[side], handler: f.p.destination.handler, epochRaise: raise}
 	if moving {
@@ -231,8 +235,8 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 			r.handler = adopter
 		}
 	} else if ok && moving && f.otherTxnIDs != nil {
-		// The ledger has no entry about the producers of this switch. So each transactional producer must abort one transaction, and can
-		// then continue.
+		// A ledger entry about this switch's producers would let them continue without an error, but there is none. So each transactional
+		// producer must abort one transaction before it can continue.
 		var behind *switched.TxnIDSnapshot
 		if !f.dropped {
 			behind = switched.StartTxnIDSnapshot(f.coordinators(side.Other()))
@@ -247,18 +251,20 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	return r
 }
 
-// UseLedger lets the front write to the ledger. Transactional producers then continue after a switch without an error, and the front stores
-// which topics clients delete. UseLedger needs Options.View, and must be called before the first Open. Without it, each transactional
-// producer aborts once, and a switch doesn't repeat deletions on the other cluster.
+// UseLedger lets the front write to the ledger. The proxy must have Options.View, and UseLedger must be called before the first Open.
+//
+// With the ledger, transactional producers continue after a switch without an error. The front also stores which topics clients delete, so
+// that a switch can delete those topics on the other cluster too. If UseLedger is not called, each transactional producer aborts once after
+// a switch, and the switch deletes no topics.
 func (f *Front) UseLedger(w *ledger.Writer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.writer = w
 }
 
-// movedProducers returns the ledger entry with the transactional ids that a switch has moved to the given cluster, or nil. With this entry,
-// the front can let their producers continue without an error. moving says that the clients are moving to that cluster right now. Earlier
-// releases of Lockstep don't store the entry.
+// movedProducers returns the ledger entry that lists the transactional ids which a switch has moved to the given cluster. With this entry,
+// the front can let the producers of those ids continue without an error. The result is nil if there is no such entry, as after a switch by
+// an earlier release of Lockstep. The argument moving is true if the clients are moving to the given cluster right now.
 func (f *Front) movedProducers(store txnnote.Store, side epoch.Side, moving bool) *txnnote.Snapshot {
 	if store.View == nil || store.Writer == nil {
 		return nil
@@ -274,8 +280,8 @@ func (f *Front) movedProducers(store txnnote.Store, side epoch.Side, moving bool
 	}
 	newestSucceeded := !now.Moving && !now.Aborted // The newest attempt of a switch has ended, and was not given up.
 	if newestSucceeded && snapshot.Attempt != now.Attempt {
-		// The newest attempt is the one that moves the clients to this cluster. The ledger entry is from another attempt, so it is out of
-		// date.
+		// The clients are moving because of the newest attempt at a switch. The ledger entry was stored by a different attempt, so it is
+		// out of date.
 		return nil
 	}
 	return snapshot
@@ -327,7 +333,8 @@ func (f *Front) sessionsOn(l *loop, do func(*session)) {
 	}
 }
 
-// Seen returns statistics about the front's clients. After a call of Fence, the figures are final when Open returns.
+// Seen returns statistics about the front's clients during the latest switch. The figures keep changing while the switch makes requests
+// wait, and are final once requests pass again.
 func (f *Front) Seen() FrontSeen { return f.stats.snapshot() }
 
 // frontStats holds the counters of a front's connections and waiting requests, from which [Front.Seen] builds its report. The event loops

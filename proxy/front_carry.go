@@ -15,8 +15,8 @@ import (
 // broker behind it. The new broker's NOT_LEADER and NOT_COORDINATOR errors then direct the client to the right brokers.
 
 // canKeepConnection reports whether the client's connection can stay open when it moves to the front's current cluster. The connection's
-// login and API versions must be valid on that cluster too. A login that a broker has verified never is, because the proxy keeps no
-// credentials with which to repeat it (W14).
+// login and API versions must be valid on that cluster too. If a broker has verified the client's login, the connection must close, because
+// the proxy keeps no credentials with which to repeat the login (W14).
 func (s *session) canKeepConnection() bool {
 	there := s.front.routing.Load().route.topology.snap.Load().common
 	switch {
@@ -85,8 +85,8 @@ func (s *session) leaveBroker() {
 	s.frontState.throttle = throttleState{}
 }
 
-// longPollResponse returns a response with which the front can end a request that brokers keep waiting for long, such as a Fetch. It
-// returns nil for any other request.
+// longPollResponse returns the front's own response to a long poll, such as a Fetch or a JoinGroup. The front sends this response so that
+// the connection can move to the other cluster without waiting for the broker. The result is nil for any other request.
 func (s *session) longPollResponse(h requestHead) []byte {
 	if h.key == protocol.KeyFetch {
 		return responseFrame(h, s.noRecordsBody(h.version))
@@ -97,8 +97,9 @@ func (s *session) longPollResponse(h requestHead) []byte {
 	return nil
 }
 
-// noRecordsBody returns the body of a Fetch response without records, after which the client sends a full Fetch at once. A client without a
-// fetch session gets no error code, because kafka-go would pass an error about fetch sessions to its application.
+// noRecordsBody returns the body of a Fetch response without records, after which the client sends a full Fetch at once. If the client has
+// a fetch session, the response has an error code that ends that session. Otherwise the response has no error code, because kafka-go would
+// pass an error about fetch sessions to its application.
 func (s *session) noRecordsBody(version int16) []byte {
 	if s.frontState.sessionless {
 		return emptyFetch(version, 0)

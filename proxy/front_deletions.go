@@ -19,9 +19,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// recordingHandler is a request handler that stores in the ledger which topics, records and ACLs a front's clients delete. Only such a
-// deletion is certain to be intended, and so is safe to repeat on the other cluster. The handler also has InitProducerId requests stored.
-// It wraps the handler that serves the requests.
+// recordingHandler wraps a front's request handler, and stores in the ledger which topics, records and ACLs the clients delete. Data that
+// vanishes from a cluster may have been lost by accident. A deletion that a client has requested is certainly intended, and so is safe to
+// repeat on the other cluster. The handler also passes InitProducerId requests to an initRecorder, so that producer fencing survives a
+// failover.
 //
 // The client's response waits until the deletion is stored. A switch waits for that response, so no switch misses a deletion. If a deletion
 // can't be stored, it is treated as if it had bypassed the front, and the other cluster keeps its copy.
@@ -30,7 +31,9 @@ type recordingHandler struct {
 	p      *Proxy
 	view   *ledger.View
 	writer *ledger.Writer
-	side   epoch.Side // whether this cluster is the source or the destination of the mirror that writes this ledger
+	// side is SideDestination if view and writer use the ledger of the cluster that serves the clients. It is SideSource if the clients are
+	// on a source without a ledger, so that the destination's ledger is used.
+	side epoch.Side
 
 	inits *initRecorder // records which transactional ids producers initialise after a switch; may be nil
 }
@@ -42,7 +45,8 @@ var _ interface {
 } = (*recordingHandler)(nil)
 
 const (
-	// deletionNoteWait limits how long a client of the source waits for its deletion to be stored in the destination's ledger.
+	// deletionNoteWait limits how long the response to a DeleteTopics, DeleteRecords or DeleteAcls waits while the deletion is being stored
+	// in the ledger.
 	deletionNoteWait = 2 * time.Second
 	// metadataWithIDs is the first version of Metadata whose response has topic ids.
 	metadataWithIDs = 10
@@ -68,7 +72,8 @@ func (w *recordingHandler) NeedsHandler(hdr protocol.RequestHeader, frame []byte
 		return true
 	}
 	if isDeletion(hdr.Key) || w.recordsInit(hdr.Key) {
-		// This handler must see each deletion and each InitProducerId, to store them in the ledger.
+		// DeleteTopics, DeleteRecords, DeleteAcls and InitProducerId must be stored in the ledger, even if the wrapped handler doesn't need
+		// them.
 		return true
 	}
 	return inner.NeedsHandler(hdr, frame)
@@ -88,8 +93,10 @@ func (w *recordingHandler) EditRequest(hdr protocol.RequestHeader, fromHandler b
 	return nil
 }
 
-// Handle serves a request, and stores a deletion in the ledger. Before a DeleteTopics, it requests the ids of the topics. Their names are
-// not enough, because a source that has lost a topic may have a new topic of the same name.
+// Handle serves a request. If the request deletes topics, records or ACLs, Handle stores that deletion in the ledger.
+//
+// Before a DeleteTopics, Handle looks up the topics' ids, to store exactly which topics were deleted. A name is ambiguous, because the
+// source may have lost a topic and then got a new one with the same name.
 func (w *recordingHandler) Handle(x virtual.Exchange) {
 	hdr := x.Header()
 	ex, ok := x.(*exchange)
@@ -146,8 +153,8 @@ func (w *recordingHandler) clientTopicID(topic string, id ledger.ID) ledger.ID {
 	return id
 }
 
-// mayBeCopied reports whether the other cluster may have records of a topic. For a client of the destination the result is always true,
-// because this ledger doesn't list the topics that are copied from the destination.
+// mayBeCopied reports whether a topic may have a copy on the cluster that the clients are not using. If the clients are on the destination,
+// the result is always true, because the destination's ledger lists only the topics that are copied into the destination.
 func (w *recordingHandler) mayBeCopied(topic string) bool {
 	return w.side == epoch.SideDestination || w.view.HasTopic(topic)
 }
@@ -241,7 +248,8 @@ func (d *deletionExchange) recordNotes(response []byte) (notes []*ledger.Note) {
 		case !d.w.mayBeCopied(t.Topic):
 			// The other cluster has no records of this topic that could be deleted too.
 		case lossnote.Transient(t.Topic):
-			// Kafka Streams deletes the records of a repartition topic all the time.
+			// Kafka Streams routinely deletes the records of a repartition topic once it has read them. The mirror expects that, and needs
+			// no entry.
 		case time.Since(deletenote.RecordsDeletedAt(d.w.view, t.Topic)) < lossnote.Window/2:
 			// The ledger already has a recent entry about a deletion in this topic. An entry is valid for lossnote.Window, and at least
 			// half of that time is left.

@@ -18,9 +18,10 @@ import (
 type fenceLevel uint8
 
 const (
-	levelOpen    fenceLevel = iota
-	levelClosing            // clients may only finish their work, for example by committing offsets
-	levelShut               // only requests that change nothing may pass, such as Metadata and logins
+	levelOpen fenceLevel = iota
+	// Requests with which clients finish their work still pass, such as offset commits. New writes of records wait.
+	levelClosing
+	levelShut // only requests that change nothing may pass, such as Metadata and logins
 )
 
 // passes reports whether a front at this level lets a kind of request go on to the broker.
@@ -100,8 +101,9 @@ func (f *Front) beginFence() *routing {
 	return f.routing.Load()
 }
 
-// Drop closes the front's broker connections, and discards the bytes that were still to be sent on them. It is for brokers that have not
-// responded during Fence. The clients connect again and wait for Open.
+// Drop closes the front's broker connections, and discards the bytes that were still to be sent on them. A switch calls Drop if the brokers
+// have not responded to the clients' last writes, so that [Front.Fence] could not finish. The clients connect again, and their requests
+// wait until [Front.Open] is called.
 func (f *Front) Drop() {
 	f.mu.Lock()
 	f.dropped = true
@@ -162,8 +164,8 @@ func (s *session) sendProbe() {
 	case s.x != nil:
 		// The proxy is handling a request itself. A later call sends the probe, if it is still needed.
 	case s.awaitsLogin():
-		// The proxy is logging in at the broker for this client. The first response of that login also shows that the records were
-		// appended, so no probe is needed.
+		// The proxy is logging in at the broker for this client. The first response of that login will show that the broker has handled the
+		// Produce with acks=0, so no probe is needed.
 	default:
 		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32),
 			protocol.KeyApiVersions, 0, 0, []byte(clientid.Fence))
@@ -219,8 +221,7 @@ func (s *session) hasOpenWrites() bool {
 	return false
 }
 
-// countOpen counts the client's requests that have no response yet. It includes only the kinds of request for which the function counts
-// returns true.
+// countOpen returns how many of the client's requests have no response yet. The argument selects the kinds of request to include.
 func (s *session) countOpen(counts func(switched.RequestKind) bool) (n int) {
 	for h := range s.openRequests {
 		if counts(switched.KindOf(h.key)) {
@@ -265,8 +266,8 @@ func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 		// broker.
 		return true
 	case s.frontState.settle.paused:
-		// Front.Settle is about to mark this connection's open writes, in order to wait for them. It can do so only between two requests,
-		// so the next request must wait.
+		// Before a wave's topics are switched, Front.Settle waits for the writes that have no response yet. It can identify this
+		// connection's writes only between two requests, so the next request must wait until it has done so.
 		return true
 	case g.level != levelOpen && !g.level.admits(b) && !s.heartbeatOverdue():
 		// A switch makes this kind of request wait. The exception is a ConsumerGroupHeartbeat that has waited too long, because the
@@ -287,9 +288,11 @@ func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 	return false
 }
 
-// admits reports whether the frame at the start of b may pass at this level. A Fetch waits, so that consumers read no more than they can
-// commit. But a Fetch passes if it would delay a commit or a heartbeat behind it. admits then clears the Fetch's maximum wait, so that the
-// broker responds at once.
+// admits reports whether the frame at the start of b may go to the broker while a switch restricts requests to level l.
+//
+// A Fetch normally waits, because the switch is about to block commits, and a consumer should read nothing that it can't commit. But if the
+// next request may pass, such as a commit or a heartbeat, the Fetch passes too, so as not to delay it. admits then clears the Fetch's
+// maximum wait, so that the broker responds at once.
 func (l fenceLevel) admits(b []byte) bool {
 	kind, size, ok := peekKind(b)
 	switch {
@@ -307,7 +310,7 @@ func (l fenceLevel) admits(b []byte) bool {
 }
 
 // peekKind returns the kind and the whole length of the frame at the start of b. ok is false if b is too short. A frame that is not a known
-// request counts as harmless, because it is either a SASL token or refused by inspect.
+// request gets the kind Harmless, so no switch makes it wait. Such a frame is either a SASL token, or invalid and refused later.
 func peekKind(b []byte) (kind switched.RequestKind, size int, ok bool) {
 	if len(b) < protocol.FrameSizeLen {
 		return 0, 0, false

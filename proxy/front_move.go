@@ -17,12 +17,14 @@ import (
 // frontState is the part of a client connection's state that only a front needs. It says whether the next request waits for a switch, and
 // which kinds of request the client has sent. It also holds the progress of the connection's move to the other cluster.
 type frontState struct {
-	waiting        bool            // the client's next request waits until the front lets it pass
-	requests       int64           // the number of the client's requests other than ApiVersions
-	wantedBroker   int32           // the broker whose address the client has dialled
-	saslBegun      bool            // the client has begun SASL
-	offered        *versionRanges  // the versions in the client's last ApiVersions response, or nil
-	heartbeatTimer bool            // a heartbeat is behind the waiting request, and the timer for unblockHeartbeat runs
+	waiting      bool           // the client's next request waits until the front lets it pass
+	requests     int64          // the number of the client's requests other than ApiVersions
+	wantedBroker int32          // the broker whose address the client has dialled
+	saslBegun    bool           // the client has begun SASL
+	offered      *versionRanges // the versions in the client's last ApiVersions response, or nil
+	// heartbeatTimer is set while a heartbeat is queued after a request that waits for a switch. A timer then limits the heartbeat's wait
+	// (unblockHeartbeat).
+	heartbeatTimer bool
 	heartbeatSince time.Time       // since when a ConsumerGroupHeartbeat has been the waiting request, or zero
 	client         *clients.Client // nil until the client's first request
 	txnPause       txnPauseState
@@ -37,7 +39,8 @@ type frontState struct {
 	// sentHeartbeat is set if the client has sent a Heartbeat of the classic group protocol. sentOther is set if the client has sent any
 	// request other than ApiVersions, SASL, JoinGroup, SyncGroup and Heartbeat.
 	sentHeartbeat, sentOther bool
-	// newcomerTimer says that the timer for newcomerWait runs, and newcomerWaited that it has fired. nextRoute sets both.
+	// newcomerTimer is set while a connection that was opened during a switch waits for a broker (see nextRoute). newcomerWaited is set
+	// once that wait has lasted for newcomerWait.
 	newcomerTimer, newcomerWaited bool
 	evicted                       seats.ConnState
 	loggedDrops                   bool // the log already says that this client's commits are dropped
@@ -50,7 +53,8 @@ type moveState struct {
 	due     time.Time // when that timer first ran
 }
 
-// trackRequest updates the state for a request that the client has sent. start is the beginning of the request, without its size field.
+// trackRequest remembers which kinds of request the client has sent, such as SASL, Heartbeat or Produce. A switch uses this to decide how
+// to move the connection. start is the beginning of the request, without its size field.
 func (v *frontState) trackRequest(key int16, start []byte) {
 	if key != protocol.KeyApiVersions {
 		v.requests++
@@ -75,33 +79,38 @@ func (v *frontState) trackRequest(key int16, start []byte) {
 }
 
 const (
-	// movePace is the time per open connection over which a front spreads the moves of its connections to the other cluster. Moving them
-	// all at once would flood the brokers (W9).
+	// movePace determines how long a front takes to move its connections to the other cluster. Each connection moves after a random delay,
+	// because moving all at once would flood the brokers (W9). The longest delay is movePace times the number of open connections, and at
+	// most moveSpread.
 	movePace   = 50 * time.Microsecond
 	moveSpread = 500 * time.Millisecond
 	// moveWait is how long a connection's move waits for the responses to requests that change nothing.
 	moveWait = 100 * time.Millisecond
-	// keepOpenWait replaces moveWait for a connection that can stay open. It is longer than the usual long poll of 500 ms.
+	// keepOpenWait replaces moveWait if the client's connection can stay open while it moves to the other cluster. Waiting longer avoids a
+	// close, because the usual long poll ends after 500 ms.
 	keepOpenWait = time.Second
 	movePoll     = 5 * time.Millisecond
-	// newcomerWait is how long a new connection waits for the end of a switch before it gets a broker of the cluster that the clients are
-	// leaving.
+	// newcomerWait limits how long a connection that is opened during a switch waits for the switch to end. If the switch takes longer, the
+	// connection is passed on to the cluster that the clients are leaving.
 	newcomerWait = 500 * time.Millisecond
-	// memberLag is how much later a front closes a connection that only keeps a group membership alive, as a Kafka Connect worker's does.
-	// During the delay, the worker logs in again on its other connection. So it can find its new coordinator at once (W19).
+	// memberLag is an extra delay before a switch closes a connection that carries only group membership requests, such as heartbeats. A
+	// Kafka Connect worker has one such connection, and a second one for its other requests. The second connection closes first, and the
+	// worker logs in again on it during the delay. When the membership connection closes, the worker can thus find its new coordinator at
+	// once (W19).
 	memberLag = 3 * time.Second
-	// lastCloseLag is how much later a front closes a consumer's last connection (closesLast), so that the consumer can first reconnect to
-	// the other brokers. It exceeds the sum of three times: moveWait, the 100 ms in which Java's consumer notices a closed connection, and
-	// that consumer's reconnect.backoff.ms.
+	// lastCloseLag is an extra delay before a switch closes a consumer's last connection. The consumer can meanwhile reconnect to the other
+	// brokers, and so never loses all brokers at once (see closesLast). The delay must exceed moveWait, plus the 100 ms in which Java's
+	// consumer notices a closed connection, plus that consumer's reconnect.backoff.ms.
 	lastCloseLag = 400 * time.Millisecond
 )
 
 // nextRoute chooses the cluster to which the session is to connect, and returns the route to it. It returns nil while a switch makes the
-// front's requests wait.
+// front's requests wait. A new client should wait, so that it gets the API versions of the cluster that will serve it, and logs in at that
+// cluster.
 //
-// A new client then gets no response until the switch ends. So it gets the API versions of the cluster that will serve it, and logs in at
-// that cluster. But the client may be looking for its coordinator, and a Kafka Connect worker gives up its connectors if that takes 3 s
-// (W19). So after newcomerWait, the client gets a broker of the cluster that the clients are leaving.
+// There is one exception. If a request such as FindCoordinator has waited for newcomerWait, nextRoute returns the route to the cluster that
+// the clients are leaving. The reason is that a Kafka Connect worker gives up its connectors if it can't find its coordinator for 3 s
+// (W19).
 func (s *session) nextRoute() *route {
 	f := s.front
 	if in := s.listener.inProcess; in != nil {
@@ -152,7 +161,8 @@ func (s *session) frontChanged() {
 		// The session has no cluster yet, or is on the front's current one. The deferred s.leave passes on the requests that no longer have
 		// to wait.
 	case s.dialing != nil:
-		// The running dial leads to the front's former target, so it is cancelled. The session dials again after dialled has run.
+		// The running dial leads to the front's former target, so it is cancelled. The session dials again once the cancelled dial has
+		// returned.
 		s.dialing()
 	case s.upstream != nil && !s.frontState.leaving:
 		// Each connection moves at a random moment, so that the connections don't flood the brokers all at once (W9).
@@ -160,7 +170,9 @@ func (s *session) frontChanged() {
 		spread := min(moveSpread, time.Duration(s.front.stats.open.Load())*movePace)
 		wait := rand.N(spread + 1)
 		if v := s.frontState; !s.keepsLogin() && v.sentHeartbeat && !v.sentOther {
-			// The connection must close, and only keeps a group membership alive, as a Kafka Connect worker's does (W19).
+			// This connection carries only group membership requests, as a Kafka Connect worker's does. It must close, because the client
+			// has to log in again at the other cluster. The delay lets the worker restore its other connection first, on which it looks for
+			// the new coordinator (W19).
 			wait += memberLag
 		} else if s.closesLast() {
 			wait += spread + lastCloseLag
@@ -169,8 +181,9 @@ func (s *session) frontChanged() {
 	}
 }
 
-// hasDelayedRequests reports whether the proxy has kept a request of the client back. Either the request waits at the front, or it was
-// waiting for the broker when the front changed clusters.
+// hasDelayedRequests reports whether the client has sent a request that the proxy has not passed on to a broker yet. Two cases count.
+// Either the front makes the request wait. Or the request was waiting for a throttle or a login at the broker when the front changed
+// clusters.
 func (s *session) hasDelayedRequests() bool {
 	if s.frontState.waiting {
 		return true
@@ -183,9 +196,9 @@ func (s *session) hasDelayedRequests() bool {
 	return mayWaitForBroker && s.outdated(s.route)
 }
 
-// closesLast reports whether this connection must close later than the client's other connections. The client can then reconnect to the
-// other brokers first, as in a rolling restart. From 4.0 on, the Java client forgets its metadata if it loses all brokers at once. A
-// group's leader then begins a rebalance (W42).
+// closesLast reports whether a switch must close this connection later than the client's other connections. The client can meanwhile
+// reconnect to the other brokers, as in a rolling restart. From 4.0 on, the Java client forgets its metadata if it loses all brokers at
+// once. If that happens to a group's leader, the leader begins a rebalance (W42).
 func (s *session) closesLast() bool {
 	brokers := s.route.topology.snap.Load().brokers
 	switch {
@@ -193,10 +206,10 @@ func (s *session) closesLast() bool {
 		// The source has no ledger, so consumers get no seats, and their groups rebalance anyway.
 		return false
 	case s.frontState.produces:
-		// The client has produced on this connection, and the delay is meant for consumers.
+		// The client has produced on this connection. Only consumers need a connection that closes last.
 		return false
 	case s.canKeepConnection():
-		// The connection stays open and only gets another broker, so the client doesn't lose it.
+		// The client's connection stays open through the switch. The proxy replaces only its own connection to the broker.
 		return false
 	case len(brokers) < 2:
 		// There is no other broker that the client could dial meanwhile.
@@ -264,8 +277,9 @@ func (s *session) closeMoved() {
 	s.close(ReasonSwitched, nil)
 }
 
-// warnOfAcks0 logs a warning if a Produce with acks=0 is waiting when the session moves. Its records may be lost even if the connection
-// stays open, because the new broker may not lead their partitions. Only the first such session of each move logs the warning.
+// warnOfAcks0 logs a warning if a Produce with acks=0 is waiting when a switch moves the client to the other cluster. The records are lost
+// if the client's connection closes. If the proxy keeps that connection and passes the Produce on, the records may still be lost, because
+// the new broker may not lead their partitions. The warning is logged once for each switch.
 func (s *session) warnOfAcks0() {
 	if s.hasWaitingAcks0() && s.route.warnedAcks0.CompareAndSwap(false, true) {
 		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch may be lost: use acks=1 or acks=all",
@@ -313,8 +327,9 @@ func (s *session) leaveFront() {
 
 	// A switch must wait for this broker connection. Otherwise a write could land after the switch has read the log's end (W7).
 	l.orphans[up] = f
-	// If the proxy resets the broker connection, it can't learn when the broker has handled the recent writes. A switch then waits until
-	// the time in done instead.
+	// If the proxy resets the broker connection, it can't learn when the broker has handled the recent writes. A switch then waits for a
+	// fixed time instead. That time ends staleAfter after the session's last activity. If the requests may still be delivered, it ends
+	// after the time that a closing connection may linger.
 	left, bounded := s.timeToDeliver()
 	reset := time.Now().Add(left)
 	done := s.lastActive.Add(staleAfter)
@@ -345,8 +360,8 @@ func (f *Front) lacksBroker(ctx context.Context, c *cluster, id int32) bool {
 	return err != nil
 }
 
-// drainWhenBrokerExists closes the session gracefully once broker id exists. It is for a session that was connected to another broker,
-// because the cluster had no broker with that id.
+// drainWhenBrokerExists is for a session that the proxy has connected to a substitute broker, because the cluster had no broker with the
+// requested id. As soon as a broker with that id appears, the session closes gracefully.
 func (s *session) drainWhenBrokerExists(id int32) {
 	r := s.route
 	t := s.route.topology

@@ -34,7 +34,8 @@ func (f *Front) needsNoDestination() bool {
 	return f.sourceLedger != nil && f.sourceLedger.view.Ready()
 }
 
-// DrainSource is like [Proxy.Drain], for the mirrored topics of a source that has a ledger.
+// DrainSource waits for all client writes to the source's mirrored topics that began before the call. It returns at once if the source has
+// no ledger. [Proxy.Drain] does the same for the destination.
 func (f *Front) DrainSource(ctx context.Context) error {
 	if f.sourceLedger == nil {
 		return nil

@@ -34,7 +34,8 @@ const (
 type throttleState struct {
 	last  time.Duration // the newest throttle time
 	until time.Time     // when the newest throttle ends; zero if there was none lately
-	tail  [5]byte       // the last bytes of a Produce response that streams
+	// tail keeps the last bytes of a Produce response that is relayed without buffering, because they hold the throttle time.
+	tail [5]byte
 }
 
 // keepTail remembers the last bytes of a Produce response that streams, because they hold the throttle time. b is the next part of the
@@ -55,7 +56,8 @@ func throttleOf(version int16, body []byte) time.Duration {
 		return 0
 	}
 	millis := int32(binary.BigEndian.Uint32(body[end-4:]))
-	if millis != 0 && version >= tagged { // the last bytes may belong to the brokers' addresses
+	if millis != 0 && version >= tagged {
+		// From version 10 on, the response may end with a tagged field (NodeEndpoints), whose bytes would be mistaken for a throttle time.
 		resp := kmsg.NewPtrProduceResponse()
 		if protocol.DecodeBody(version, body, resp) != nil {
 			return 0
@@ -74,8 +76,8 @@ func (s *session) onProduceResponse(version int16, body []byte) {
 		return
 	}
 	if w := &s.frontState.usage; (w.missed || w.unconfirmed != nil) && !s.hasOpenWrites() {
-		// The broker has handled all writes. So forget that some writes had unknown topics or were not yet authorised, because a switch no
-		// longer has to wait for them.
+		// The broker has handled all of this connection's writes. So a switch no longer has to wait for any of them, and the session can
+		// forget what it kept about their topics.
 		w.missed = false
 		w.unconfirmed = nil
 	}
@@ -87,7 +89,8 @@ func (s *session) onProduceResponse(version int16, body []byte) {
 	t := &s.frontState.throttle
 	t.until = time.Now().Add(d)
 	t.last = d
-	// When the throttle is over, s.leave passes on the request that has waited.
+	// The client's next request waits while the broker throttles it. This timer wakes the session afterwards, so that the request is passed
+	// on.
 	s.l.AfterFunc(d, func() {
 		if !s.closed {
 			s.enter()
@@ -116,7 +119,8 @@ func (s *session) waitsForThrottle() bool {
 	case !s.throttled():
 		return false
 	case s.req.midFrame():
-		// The broker has a part of this request already, so keeping the rest back would only make a switch wait longer.
+		// The broker already has a part of this request. A switch waits until the broker has handled the request, so keeping the rest back
+		// would only delay the switch.
 		return false
 	case s.inflight.len() > 0:
 		// A request is still open, and its response may begin another throttle. So the next request waits for that response.
@@ -135,7 +139,8 @@ func (f *Front) Holdup() string {
 		return ""
 	}
 	if g.level == levelOpen && time.Now().UnixNano() > f.root().throttledUntil.Load() {
-		// The front is open, so no switch is waiting. Only a throttle could predict slow writes, and no client has been throttled lately.
+		// No switch is making requests wait, so none is being delayed. A future switch is expected to be delayed only if a broker's quota
+		// throttles a client, and that has not happened lately.
 		return ""
 	}
 
@@ -163,8 +168,9 @@ func (f *Front) Holdup() string {
 	return slices.Min(texts)
 }
 
-// holdup returns the text of [Front.Holdup] for one session, or "". Before a switch, only a throttle time predicts that writes will take
-// long. A producer with acks=0 gets no throttle times, so its slow writes are found only during the switch.
+// holdup describes how this session's slow writes delay a switch, or would delay one. It returns "" if they don't. Before a switch, the
+// proxy can recognise slow writes only by the throttle time in a Produce response. A producer with acks=0 gets no responses, so its slow
+// writes are found only during the switch.
 func (s *session) holdup(g *routing) string {
 	switch {
 	case s.route != g.route || s.upstream == nil:

@@ -26,9 +26,11 @@ type txnPauseState struct {
 	cleared int64 // the last request that is known to belong to an open transaction
 }
 
-// HoldTransactions makes all requests wait that would begin a transaction, until the next Open. Open transactions continue to their end
-// (W18). Some such requests may have passed just before the call. HoldTransactions returns when the brokers have responded to them, or when
-// ctx ends. It does nothing unless the front is open.
+// HoldTransactions keeps new transactions from beginning, until the next Open. A request that would begin a transaction waits, while open
+// transactions continue to their end (W18).
+//
+// A request that begins a transaction may have gone to a broker just before the call. HoldTransactions returns when all those requests have
+// their responses, or when ctx ends. If the front is already making all requests wait, HoldTransactions does nothing.
 func (f *Front) HoldTransactions(ctx context.Context) {
 	f.mu.Lock()
 	g := f.routing.Load()
@@ -63,7 +65,8 @@ func (s *session) pauseState(h *txnPause) *txnPauseState {
 	return &s.frontState.txnPause
 }
 
-// mayBeBeginningTxn reports whether a request that passed before the pause h is still open, and may begin a transaction.
+// mayBeBeginningTxn reports whether one of the client's requests may still begin a transaction, although a switch has paused new
+// transactions. That is possible if the front accepted the request before the pause h began, and the request has no response yet.
 func (s *session) mayBeBeginningTxn(h *txnPause) bool {
 	var open int64
 	may := false
@@ -122,11 +125,12 @@ func (s *session) wouldBeginTxn(h *txnPause, b []byte) bool {
 	return true
 }
 
-// allowTxnRequest lets the request with the given number pass during the pause h, because it belongs to an open transaction.
+// allowTxnRequest lets a request go to the broker although a switch has paused new transactions (h). It is called when the coordinator has
+// confirmed that the request belongs to an open transaction. number is the request's position among the connection's requests.
 func (s *session) allowTxnRequest(h *txnPause, number int64) {
 	if !s.closed && s.frontState.txnPause.pause == h {
-		// The number must not decrease. unblockHeartbeat may have responded to this request already, and a later request may have been
-		// allowed since.
+		// The field cleared must not decrease. While the coordinator was being queried, the front may have responded to this request
+		// itself, to let a heartbeat through (unblockHeartbeat). A later request may have been allowed since then.
 		s.frontState.txnPause.cleared = max(s.frontState.txnPause.cleared, number)
 		s.frontChanged()
 	}

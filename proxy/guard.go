@@ -77,7 +77,8 @@ func (s *session) guardStreamed(b []byte) bool {
 	}
 	s.logRefusal(protocol.KeyProduce, what)
 	if s.inflight.len() == 0 || s.inflight.newestIsAcks0 {
-		// With acks=0 there is no response into which a refusal could be put. The broker closes the connection instead.
+		// With acks=0 there is no response into which a refusal could be put. But the guard has spoilt the name of any refused topic. So
+		// the write fails at the broker, which then closes the connection.
 		s.recordWrites(&r.produce, 0, false)
 		return true
 	}
@@ -87,7 +88,8 @@ func (s *session) guardStreamed(b []byte) bool {
 	return true
 }
 
-// guardBuffered passes a whole buffered Produce to package guard, before any handler sees the request.
+// guardBuffered lets package guard check a buffered Produce for writes to forbidden topics, such as Lockstep's own. It runs before any
+// handler sees the request.
 func (s *session) guardBuffered(x *exchange) error {
 	p := &s.req.produce
 	p.Begin(x.hdr.Version, &s.route.topology.ownTopics, minRequest)
@@ -112,9 +114,11 @@ func (s *session) guardBuffered(x *exchange) error {
 	return nil
 }
 
-// listOwnTopics fetches the ids of Lockstep's own topics. The proxy must recognise these ids in requests, even if the client has got them
-// through another instance. listOwnTopics requests all topics, for two reasons. The names of the spool topics are not known, and brokers
-// log each requested name that the user may not describe.
+// listOwnTopics fetches the ids of Lockstep's own topics, so that the proxy can refuse a Produce that names such a topic by id. Reading the
+// ids from clients' Metadata responses is not enough, because a client may have got its metadata through another instance.
+//
+// listOwnTopics requests the metadata of all topics, instead of naming Lockstep's topics, for two reasons. The names of the spool topics
+// are not known. And if a request names a topic that the user may not describe, the broker logs the denial.
 func (t *topology) listOwnTopics(ctx context.Context) {
 	_, newest, _ := t.snap.Load().common.get(protocol.KeyProduce)
 	if newest < guard.ProduceByIDVersion || time.Since(t.listed) < t.interval {

@@ -27,9 +27,12 @@ type framePeeker interface {
 	NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool
 }
 
-// topicsVersioner is an optional interface of a requestHandler. It returns a number that changes whenever the set of mirrored topics
-// changes. The proxy uses the number to detect such a change while a forwarded Fetch waits at the broker. It then buffers the response, so
-// that the handler can refuse a response that contains a mirrored topic (M3).
+// topicsVersioner is an optional interface of a requestHandler. Its method returns a number that changes whenever the set of mirrored
+// topics changes.
+//
+// A topic may become mirrored while a forwarded Fetch waits at the broker. The response would then have the broker's own offsets, instead
+// of the source's. So if the number has changed, the proxy buffers the response, and the handler refuses it if it contains a mirrored topic
+// (M3).
 type topicsVersioner interface {
 	TopicsVersion() uint64
 }
@@ -37,8 +40,8 @@ type topicsVersioner interface {
 // requestEditor is an optional interface of a requestHandler, which edits a request just before it goes to the broker. Handlers work with
 // the topic ids that the client uses, and only this step replaces them with the brokers' ids.
 type requestEditor interface {
-	// EditRequest is called with a buffered request just before the broker gets it, and may change the request in place. The argument asked
-	// is set if a handler has created the request. The result is the edit to apply to the response.
+	// EditRequest is called with a buffered request just before the broker gets it, and may change the request in place. fromHandler is
+	// true if a handler has created the request, and false if the client has. The result is the edit to apply to the response.
 	EditRequest(hdr protocol.RequestHeader, fromHandler bool, body ...[]byte) moved.Edit
 }
 

@@ -20,10 +20,12 @@ import (
 // never makes the requests of these clients wait. Responses give them the brokers' own addresses, because Kerberos and IAM logins sign
 // those addresses.
 type inProcess struct {
-	route  *route
-	ids    *sync.Map // broker ids, by the addresses that the listener's clients were given
-	level  priority.Level
-	client *swapClient // the user whose login is swapped, if this listener relays an outside client's connection (dialThrough)
+	route *route
+	ids   *sync.Map // broker ids, by the addresses that the listener's clients were given
+	level priority.Level
+	// client is set only if the listener's client is another session of this proxy, which relays an outside client's requests
+	// (dialThrough). If that outside client's login is swapped, this field holds its user.
+	client *swapClient
 }
 
 func (in *inProcess) advertise(id int32, host string, port int32) (string, int32, bool) {
@@ -31,9 +33,12 @@ func (in *inProcess) advertise(id int32, host string, port int32) (string, int32
 	return host, port, true
 }
 
-// hasMemoryPriority reports whether the session's client is the mirror, copying partitions that zero loss protects. Other clients'
-// responses are held until that copy is made. So the session never waits for the proxy's memory, which backlogs or those same clients may
-// have used up. Its use of memory is still bounded: it has one request at a time, and the mirror limits the size of the response.
+// hasMemoryPriority reports whether the session may take memory without waiting for the proxy's memory limit. That is so if its client is
+// the mirror, copying partitions that zero_loss protects.
+//
+// Other clients' responses are held in memory until the mirror has copied their records. So the mirror must not wait for that memory, nor
+// for memory that copying a backlog has used up. The session's use of memory is still bounded: it has one request at a time, and the mirror
+// limits the size of the response.
 func (s *session) hasMemoryPriority() bool {
 	return s.listener != nil && s.listener.inProcess != nil && s.listener.inProcess.level == priority.Protected
 }
@@ -42,14 +47,18 @@ func (s *session) hasMemoryPriority() bool {
 // through the proxy.
 type DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// Dialer returns a function with which Lockstep's own clients connect to a broker of the destination, and see its mirrored topics as any
-// client does. These clients use no TLS. The proxy uses TLS to the broker, unless settings is nil. No other process can reach these
-// connections, so the settings may contain Lockstep's own certificate (W14). Dialer needs Options.View.
+// Dialer returns a function with which Lockstep's own clients connect to the destination's brokers through the proxy. They then see
+// mirrored topics as any client does. Dialer needs Options.View.
+//
+// The connection from such a client to the proxy is plaintext. settings configures TLS from the proxy to the broker, and nil means
+// plaintext. Outside clients must never get Lockstep's own rights (W14). But no other process can use this dialer, so settings may contain
+// Lockstep's own certificate.
 func (p *Proxy) Dialer(settings func(addr string) *tls.Config) DialFunc {
 	return p.dialer(p.destination.cluster, clusterLedger{view: p.view, handlers: p.handlers}, settings)
 }
 
-// SourceDialer is like [Proxy.Dialer], for a source that has a ledger.
+// SourceDialer returns a function with which Lockstep's own clients connect to the source's brokers through the proxy. They then see the
+// source's mirrored topics as any client does. The source must have a ledger. The argument is the same as for [Proxy.Dialer].
 func (f *Front) SourceDialer(settings func(addr string) *tls.Config) DialFunc {
 	return f.p.dialer(f.source.Load(), *f.sourceLedger, settings)
 }
@@ -89,8 +98,11 @@ func (p *Proxy) dialer(c *cluster, at clusterLedger, settings func(addr string) 
 	}
 }
 
-// dialThrough connects the session to a second session of this proxy instead of a broker, so that each request passes two request handlers.
-// A session can have only one handler. A front needs two when it must both translate mirrored topics and raise the leader epochs.
+// dialThrough opens a connection to a new session within this proxy, which takes the broker's place and relays to the real broker. Each
+// request then passes two request handlers, whereas one session can have only one.
+//
+// A front needs two handlers when clients return to a cluster that has mirrored topics. One translates the offsets of those topics. The
+// other raises the leader epochs above those that the clients have seen elsewhere.
 func (s *session) dialThrough(r *route, id int32) (eventloop.NetConn, error) {
 	p, l := s.p, s.listener
 	behind := &listener{Listener: l.Listener, p: p, inProcess: &inProcess{route: r, ids: &sync.Map{}}}
@@ -124,9 +136,11 @@ func (p *Proxy) admitInProcess(a acceptedConn) (net.Conn, error) {
 	return near, nil
 }
 
-// inProcessConn returns the client's end and the session's end of a new connection within this process. Lockstep's own clients get an
-// in-memory pipe, because everything that the mirror copies passes through their connections. A connection between two sessions
-// (dialThrough) gets a socket pair, which uses no memory while it is idle. There may be thousands of those, one for each client.
+// inProcessConn returns both ends of a new connection within this process: the client's end, and the end that the proxy serves.
+//
+// Lockstep's own clients get an in-memory pipe, which is fast, because everything that the mirror copies passes through their connections.
+// If the proxy relays an outside client's connection to itself (dialThrough), it uses a socket pair instead. There may be thousands of such
+// connections, and a socket pair uses no memory while it is idle.
 func (p *Proxy) inProcessConn(a *acceptedConn) (near, far net.Conn, err error) {
 	if a.upstream == nil { // the connection joins two sessions (dialThrough)
 		return p.socketPair()
@@ -136,8 +150,9 @@ func (p *Proxy) inProcessConn(a *acceptedConn) (near, far net.Conn, err error) {
 	return a.own, far, nil
 }
 
-// reportProgress signals to a client in this process that its broker is sending. The client gets no byte of a buffered response until the
-// whole response has arrived, and would otherwise take a slow link for a silent broker.
+// reportProgress notifies the session's client that bytes are arriving from the broker, if that client is Lockstep itself. The client gets
+// no byte of a buffered response until the whole response has arrived. Without this signal, it could not distinguish a slow link from a
+// silent broker.
 func (s *session) reportProgress() {
 	if s.own != nil {
 		s.own.Received()

@@ -24,8 +24,8 @@ type Listener struct {
 	AdvertisedFirstPort int // clients get this port + n for broker n; 0 means FirstPort
 
 	SNI *SNI // gives each broker a host name instead of a port; needs TLS
-	// TLS returns the settings for the next client. Their ClientCAs apply to open connections too. If TLS is nil, the listener is
-	// plaintext.
+	// TLS returns the settings for the next client that connects. If TLS is nil, the listener is plaintext. If ClientCAs changes in the
+	// settings, open connections are verified again, and those that are no longer trusted are closed.
 	TLS           func() *tls.Config
 	ProxyProtocol ProxyProtocol
 
@@ -37,8 +37,8 @@ type Listener struct {
 	// At says how this listener's clients connect to the brokers of each cluster. It is indexed by [epoch.Side].
 	At [2]BrokerListener
 
-	// Cutover makes the listener a front, and names the mirror whose clients it serves (see [Front]). If Cutover is empty, the listener
-	// always passes its clients to the destination.
+	// Cutover is the name of a mirror, or empty. If it is set, the listener is a front: a switch can move its clients between that mirror's
+	// source and destination (see [Front]). Otherwise the listener serves only the destination.
 	Cutover string
 	// CloseAtSwitch makes [Front.Open] close even the connections that could stay open.
 	CloseAtSwitch bool
@@ -48,10 +48,11 @@ type Listener struct {
 // clients see. A broker's address depends only on its id, so the address is the same after a restart and on every instance.
 type listener struct {
 	Listener
-	names        *brokerNames // nil if each broker has its own port
-	port         int          // the bootstrap port
-	lns          []boundListener
-	loggedNoPort sync.Map // ids of brokers without a port for which an error was logged
+	names *brokerNames // nil if each broker has its own port
+	port  int          // the bootstrap port
+	lns   []boundListener
+	// loggedNoPort holds the ids of brokers that lie outside the listener's port range, once that error has been logged.
+	loggedNoPort sync.Map
 	p            *Proxy
 	front        *Front     // nil unless Cutover is set
 	inProcess    *inProcess // not nil if the listener has no ports, and its clients are in this process
@@ -63,8 +64,9 @@ type boundListener struct {
 	brokerID int32
 }
 
-// A broker without a port is advertised under an invalid name (RFC 6761) that explains the problem, so no client
-// bypasses the proxy. Each broker gets its own name, because librdkafka thrashes when two share an address (PX-035).
+// If a broker's id lies outside the listener's port range, clients can't reach that broker through the proxy. The broker is then advertised
+// under an invalid host name (RFC 6761) that explains the problem, so that no client bypasses the proxy. Each broker gets its own name,
+// because librdkafka thrashes when two share an address (PX-035).
 const (
 	noPort     = 1
 	noPortHost = "broker-%d-has-no-port-in-lockstep.invalid"

@@ -10,10 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// During a password change a user has two passwords, but the brokers know only one of them. So the proxy verifies that user's logins
-// itself, even at a cluster where logins normally pass through. A client names its user only after the SASL handshake. Until then, each new
-// connection is screened: its normal processing is blocked, and the method screen passes its frames on one at a time. If the client names
-// any other user, its login continues unchanged.
+// During a password change, the users file gives a user two passwords, but the brokers know only one of them. So the proxy verifies that
+// user's logins itself, even at a cluster where logins normally pass through.
+//
+// A client names its user only after the SASL handshake. So the proxy inspects the first frames of each new connection, one at a time. This
+// is called screening. If the user turns out to have only one password, the login passes through to the broker unchanged.
 
 // beginScreening decides whether the proxy must read the start of the client's login, to see whether the user has two passwords. It is
 // called whenever the session gets a broker.
@@ -26,14 +27,15 @@ func (s *session) beginScreening() {
 	w.screening = unknown && !s.swaps() && s.p.users.Table().ChangesPasswords()
 }
 
-// screened reports whether the client's next frame must go to the method screen, which checks whether the client's user has two passwords.
+// screened reports whether the proxy must inspect the client's next frame (see [session.screen]), to find out which user is logging in. A
+// user who is changing passwords has two of them, and the proxy must then verify the login itself.
 func (s *session) screened() bool {
 	if s.swap == nil || !s.swap.screening {
-		// The listener swaps no logins, or this session has no login that the proxy might have to take over.
+		// The listener swaps no logins, or the proxy has no need to find out which user logs in on this connection.
 		return false
 	}
-	// screen passes frames on, so it needs a broker connection. passing is set while forwardOpening passes a frame on, and that frame must
-	// not be screened a second time.
+	// Screening forwards frames, so it needs a broker connection. The flag s.swap.passing marks a frame that has been screened and is being
+	// forwarded. That frame must not be screened a second time.
 	return s.upstream != nil && !s.swap.passing
 }
 
@@ -98,13 +100,14 @@ func (s *session) endScreening() bool {
 	return true
 }
 
-// dropHalfLogin closes the broker connection after the proxy has taken a login over and verified the client. That broker has received the
-// client's SASL handshake, and still waits for the rest of the login. So the client's next request dials a new connection.
+// dropHalfLogin closes the broker connection if the proxy has verified a login itself because the user is changing passwords. The broker
+// has received the client's SASL handshake, and would wait in vain for the rest of the login. The client's connection stays open, and its
+// next request makes the proxy dial the broker again.
 func (s *session) dropHalfLogin() {
 	if !s.swap.takenOver.Load() || s.closed {
 		return
 	}
-	if s.frontState.leaving { // The session was to move to the other cluster, and has only waited for the end of the login.
+	if s.frontState.leaving { // A switch was waiting for this login to end, in order to move the client to the other cluster.
 		s.closeMoved()
 		return
 	}
@@ -122,9 +125,11 @@ func (s *session) dropHalfLogin() {
 	s.brokerID = s.frontState.wantedBroker
 }
 
-// drainIfPasswordChanges closes a session gracefully if the brokers have verified its login, and its user has since got a second password.
-// Otherwise the client would re-authenticate (KIP-368) with a password that the brokers may no longer accept. Such a refusal is fatal to
-// the client. On the client's new connection, the proxy verifies the login itself.
+// drainIfPasswordChanges closes a session gracefully if the brokers have verified its login, and its user has since begun a password
+// change. During such a change, the users file lists an old and a new password, but the brokers accept only one of them.
+//
+// On the old connection, the client would re-authenticate at the broker (KIP-368), and a refusal would be fatal to it. On a new connection,
+// the proxy verifies the login itself, and accepts both passwords.
 func (s *session) drainIfPasswordChanges() {
 	w := s.swap
 	h := s.frontState.sampler  // what the proxy has seen of the client's login

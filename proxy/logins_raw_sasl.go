@@ -31,7 +31,8 @@ const (
 )
 
 // rawTokens returns how many tokens a client sends, or 0 for an unknown mechanism. The broker responds to each token with one token.
-// OAUTHBEARER sends a second token if the first is refused, and GSSAPI ends with its only wrapped token.
+// OAUTHBEARER sends one more token if the first is refused. For GSSAPI the count varies, so the result is only an upper bound, and gssKind
+// recognises the last token.
 func rawTokens(mechanism string) int {
 	switch mechanism {
 	case "PLAIN", saslBearer, "AWS_MSK_IAM":
@@ -102,8 +103,8 @@ func (s *session) inspectToken(b []byte) (need int, h requestHead, token bool, e
 	return 0, h, true, nil
 }
 
-// readsAsRequest reports whether a frame begins with a known key and version. A token of printable characters never
-// does, even after a leading zero byte.
+// readsAsRequest reports whether a frame begins with a known API key and version. This distinguishes a request from a bare SASL token. A
+// token of printable characters never begins in that way, even if its first byte is zero.
 func readsAsRequest(frame []byte) bool {
 	api, ok := protocol.LookupAPI(int16(binary.BigEndian.Uint16(frame)))
 	version := int16(binary.BigEndian.Uint16(frame[2:]))
@@ -114,7 +115,8 @@ func readsAsRequest(frame []byte) bool {
 // onClientToken updates the login's state when a bare token of the client is about to be passed on.
 func (s *session) onClientToken(h requestHead) {
 	if h.noResponse {
-		// Kafka sends no response to GSSAPI's last token, but other brokers respond with an empty token.
+		// This is GSSAPI's last token, so the login ends. Apache Kafka doesn't respond to it, but other implementations send an empty
+		// token. So the session awaits no response, but tolerates an empty frame.
 		s.sasl = nil
 		s.emptyToken = true
 		return

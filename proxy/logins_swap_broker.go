@@ -15,13 +15,15 @@ import (
 )
 
 // If the proxy swaps a login, it first verifies the client. It then logs in at the broker before it passes on the client's first request.
-// After a SASL session has expired, a broker closes the connection at any request, but still accepts a new login (KIP-368). So an idle
-// connection needs no timer to renew its login.
 //
-// During the login, the client's requests wait in session.pending. They don't delay a switch, and can still move to the other cluster. Two
-// kinds of request have already passed the front, and so do delay a switch, as a slow network would:
-//   - Requests that a handler sends when the login is due for renewal. They are queued in brokerLogin.
-//   - Requests that wait for the login in a second session between the client's session and the broker (dialThrough).
+// The proxy renews an expiring login only when it has a request to send, and needs no timer for an idle connection. That works because a
+// broker still accepts a new login after the SASL session has expired, although it closes the connection at any other request (KIP-368).
+//
+// During the login, the client's requests wait in session.pending. They don't delay a switch, and can still move to the other cluster. But
+// two kinds of waiting request already count as sent to the broker, and so delay a switch, as a slow network would:
+//   - Requests that the proxy sends itself, to serve a client's request, while the login is being renewed. They are queued in brokerLogin.
+//   - Requests that the client's session has relayed to a second session within this proxy (dialThrough), while that second session logs
+//     in.
 //
 // If such a delay lasts long, closeStuckLogin ends it.
 
@@ -29,19 +31,22 @@ import (
 // login must be renewed, and keeps the requests that wait for the login.
 type brokerLogin struct {
 	done bool
-	// The login must be renewed before the SASL session expires. From renewAt on, a new request of the client waits for the renewal. From
-	// renewBy on, the requests that a handler sends wait too. Both are zero if the SASL session never expires.
+	// The login must be renewed before the SASL session expires. From renewAt on, a new request of the client waits for the renewal. The
+	// proxy may still send requests of its own, to finish serving an earlier client request. From renewBy on, those wait too. Both times
+	// are zero if the SASL session never expires.
 	renewAt, renewBy time.Time
 
-	running       context.CancelFunc // not nil while a goroutine logs in; nothing else may then be written to the broker
-	responses     chan []byte        // carries the broker's responses to the goroutine that logs in
-	lastResponse  time.Time          // when the login's last response arrived; zero while a response is outstanding
-	refused       bool               // a response of the login has an error code
-	queued        []byte             // whole requests that are written to the broker when the login is done
-	queuedEntries int                // the number of entries that the queued requests have at the end of session.inflight
+	running      context.CancelFunc // not nil while a goroutine logs in; nothing else may then be written to the broker
+	responses    chan []byte        // carries the broker's responses to the goroutine that logs in
+	lastResponse time.Time          // when the login's last response arrived; zero while a response is outstanding
+	refused      bool               // a response of the login has an error code
+	queued       []byte             // whole requests that are written to the broker when the login is done
+	// queuedEntries is how many of the queued requests expect a response. They are the newest entries of session.inflight.
+	queuedEntries int
 }
 
-// mustWait reports whether the frame at the start of b must stay in s.pending, because of the front, a drain or a login.
+// mustWait reports whether the frame at the start of b must stay in s.pending for now. There are three reasons: a switch makes the request
+// wait, the session is closing, or the proxy is logging in at the broker.
 func (s *session) mustWait(b []byte) bool {
 	if s.waitsAtFront(b) {
 		return true
@@ -54,8 +59,8 @@ func (s *session) mustWait(b []byte) bool {
 // is half written to the broker.
 func (s *session) awaitsLogin() bool { return s.swaps() && s.logInIfDue(s.swap.broker.renewAt) }
 
-// logInIfDue begins the proxy's login at the broker if one is due, and reports whether a login is under way. An earlier login is due for
-// renewal at the time from, or never if from is zero.
+// logInIfDue begins the proxy's login at the broker if one is due, and reports whether a login is under way. The argument is the time at
+// which an earlier login must be renewed. Zero means that no renewal is needed.
 func (s *session) logInIfDue(from time.Time) bool {
 	b := &s.swap.broker
 	switch {
@@ -88,7 +93,8 @@ func (s *session) send(request [][]byte) {
 	}
 }
 
-// hasQueued reports whether a request counts as sent, but is still queued until a login is done.
+// hasQueued reports whether a request is queued until the proxy has logged in at the broker. The rest of the session treats such a request
+// as sent already.
 func (s *session) hasQueued() bool { return s.swap != nil && len(s.swap.broker.queued) > 0 }
 
 // logIn starts the login at the broker on the client's behalf. It does nothing until the proxy has verified the client. The login has no
@@ -102,8 +108,8 @@ func (s *session) logIn() {
 		return
 	}
 	account := s.account(u)
-	// If a second session of this proxy lies between this session and the broker (dialThrough), the second session logs in. Only that
-	// session knows the broker's host, and when it sends requests to the broker.
+	// If a second session of this proxy lies between this session and the broker (dialThrough), the second session logs in. A login depends
+	// on the broker's host, and on the times at which requests go to the broker. Only the second session knows both.
 	b.done = account.Mechanism() == "" || s.route.through != nil
 	if b.done {
 		return
@@ -170,9 +176,9 @@ func (s *session) onLoginResponse(body []byte) {
 	b.responses <- bytes.Clone(body)
 }
 
-// loginRefused reports whether the broker has refused the proxy's login. The failed login is then about to close the session. A broker
-// closes the connection right after its refusal, and that close must not end the session first. Otherwise the refusal would appear in
-// neither the log nor the verdict, and would not delay further logins.
+// loginRefused reports whether the broker has refused the proxy's login. A broker closes the connection right after a refusal. The caller
+// must ignore that close, and let the goroutine that logs in end the session. That goroutine reports the refusal in the log and the
+// verdict, and makes further logins back off.
 func (s *session) loginRefused() bool { return s.swap != nil && s.swap.broker.refused }
 
 func (s *session) finishLogin(life time.Duration) {
@@ -201,9 +207,9 @@ func (s *session) closeStuckLogin(f *Front) {
 		return
 	}
 	if s.listener.inProcess == nil && !s.hasQueued() {
-		// No request that has passed the front is queued for the login, so the switch doesn't wait for this session. An in-process session
-		// that relays a client's session (dialThrough) doesn't return here. All its requests have already passed the front, so it delays
-		// the switch even with an empty queue.
+		// No request is queued behind this login, so the switch doesn't wait for this session. That doesn't hold for an in-process session,
+		// which relays the requests of a client's session (dialThrough). The switch counts all those requests as sent, so an in-process
+		// session delays it even with an empty queue.
 		return
 	}
 	if last := s.swap.broker.lastResponse; !last.IsZero() && time.Since(last) > fenceStall {

@@ -16,22 +16,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/clients/sampler"
 )
 
-// If logins are swapped at a cluster, the proxy verifies the client itself. Until then the session is blocked, so everything that the
-// client sends stays in session.pending. Only handleUnverified takes frames from there. It passes on nothing but ApiVersions, because the
-// broker may accept clients without a login (W14). logins_swap_broker.go has the proxy's own login at the broker, which follows.
+// If logins are swapped at a cluster, the proxy verifies the client itself. Until the client is verified, everything that it sends stays in
+// session.pending, and only handleUnverified takes frames from there. Nothing but ApiVersions goes to the broker. The broker may accept
+// connections without a login, and would then serve an unverified client (W14).
+//
+// After the verification, the proxy logs in at the broker. That code is in logins_swap_broker.go.
 
 // swapState is the login state of one client connection whose listener swaps logins at either cluster. It covers both the proxy's
 // verification of the client, and the proxy's login at the broker on the client's behalf.
 type swapState struct {
 	*swapClient
-	table   *users.Table // the content of the users file against which the session was last checked
-	revoked error        // not nil if the client's credential is gone, and the session drains
+	table *users.Table // the content of the users file against which the session was last checked
+	// revoked is set if the users file no longer has the credential with which the client logged in. The session then closes after its open
+	// requests.
+	revoked error
 
 	sasl      saslserver.Server
 	verifying context.CancelFunc // not nil while a goroutine uses the field sasl
-	// set while a frame is passed on to the broker before the login, so that consume doesn't block it
-	passing       bool
-	screening     bool   // the proxy has yet to learn whether the user has two passwords (logins_password_change.go)
+	// passing is set while the proxy forwards an ApiVersions or a SaslHandshake of a client that has not logged in yet. It exempts that
+	// frame from the block on such a client's requests.
+	passing bool
+	// screening is set until the proxy knows whether the client's user is changing passwords. If so, the proxy must verify the login itself
+	// (logins_password_change.go).
+	screening     bool
 	cancelTimeout func() // cancels the timer of startLoginTimeout
 
 	broker brokerLogin
@@ -43,8 +50,8 @@ type swapState struct {
 type swapClient struct {
 	user  atomic.Pointer[users.Client] // nil until the proxy has verified the client
 	front atomic.Pointer[Front]        // the front of the client's own session
-	// takenOver says that the proxy verifies this client, although the listener normally passes logins through to this cluster
-	// (logins_password_change.go).
+	// takenOver is set if the proxy verifies this client, although the listener normally passes logins through to this cluster. That
+	// happens while the user has both an old and a new password, because the brokers know only one (logins_password_change.go).
 	takenOver atomic.Bool
 }
 
@@ -84,8 +91,8 @@ func (s *session) unverified() bool {
 		// The proxy has verified the client.
 		return false
 	}
-	// The client is not verified yet. But passing is set while handleUnverified hands an ApiVersions to the broker, and that request must
-	// not be blocked.
+	// The client is not verified yet, so its requests are blocked. The exception is an ApiVersions that handleUnverified is forwarding to
+	// the broker, which the flag s.swap.passing marks.
 	return !s.swap.passing
 }
 
@@ -263,8 +270,9 @@ func (s *session) sampleLogin(key int16, frame []byte) func(saslserver.Result) {
 
 var errNoLogin = errors.New("the client has not logged in within limits.handshake_timeout")
 
-// startLoginTimeout closes the session unless the client logs in at the proxy within Limits.HandshakeTimeout. It is called whenever the
-// session gets a broker. A client whose certificate is in the users file may stay silent for any time.
+// startLoginTimeout closes the session unless the client logs in at the proxy within Limits.HandshakeTimeout. The time begins whenever the
+// session connects to a broker. One kind of client is exempt: a client whose certificate is in the users file needs no SASL, and may stay
+// silent for any time.
 func (s *session) startLoginTimeout() {
 	up := s.upstream
 	if s.unverified() {

@@ -23,7 +23,8 @@ import (
 // A front tries its clients' logins at the cluster that they are not using, so that the checks before a switch can report whether the
 // logins would work there. Such a test is a trial. Package trylogin has the rules, and this file has the part that needs a session.
 
-// newTrial describes a test of the client's login at the other cluster. n is the login to test, or a part of it.
+// newTrial describes a test of the client's login at the other cluster. n is either the whole login, or only what can be tested without a
+// secret, such as the SASL mechanism and the TLS certificate.
 func (h *needsSampler) newTrial(n needs.Need) trylogin.Trial {
 	s := h.s
 	other := h.side.Other()
@@ -32,7 +33,9 @@ func (h *needsSampler) newTrial(n needs.Need) trylogin.Trial {
 	cert := s.cert
 	at := l.At[other]
 	addrs := slices.Clone(to.bootstrap)
-	if at.Port != 0 { // A load balancer at the bootstrap address may not have that port.
+	if at.Port != 0 {
+		// The listener reaches the brokers at a special port, which a load balancer at the bootstrap address may not offer. So the brokers'
+		// own addresses are tried too.
 		addrs = append(addrs, to.topology.addresses()...)
 	}
 	for i := range addrs {
@@ -48,8 +51,8 @@ func (h *needsSampler) trialKey(n needs.Need) needs.Key {
 	return needs.Key{Front: h.s.front.root().mirror, Side: h.side.Other(), Need: n.Gist(), Tried: true}
 }
 
-// triesLogins reports whether the clients may still move to the other cluster, so that their logins are worth trying there. Clients never
-// return to a source that has no ledger.
+// triesLogins reports whether the clients may still move to the other cluster, so that their logins are worth trying there. Clients on the
+// source can always move. Clients on the destination can move back only if the source has a ledger, because a failback needs one.
 func (h *needsSampler) triesLogins() bool {
 	return h.side == epoch.SideSource || h.s.front.sourceLedger != nil
 }
@@ -58,7 +61,8 @@ func (h *needsSampler) triesLogins() bool {
 // cluster, the accounts in the users file are tested instead.
 func (h *needsSampler) triesTokens() bool { return h.triesLogins() && !h.s.listener.swapsAnywhere() }
 
-// secretStaysSafe reports whether TLS would protect the client's secret as well on its way to the other cluster as it does now.
+// secretStaysSafe reports whether the client's password or token may be sent to the other cluster. The connection to that cluster must have
+// at least the TLS protection that the secret has now.
 func (h *needsSampler) secretStaysSafe() bool {
 	on := func(side epoch.Side) tlsconf.Protection {
 		c := h.s.front.clusterOn(side)
@@ -68,13 +72,14 @@ func (h *needsSampler) secretStaysSafe() bool {
 	return there >= on(h.side) && (h.s.listener.TLS == nil || there == tlsconf.Verified)
 }
 
-// WantsToken implements [sampler.Listener]. It reports whether the client's login is to be repeated at the other cluster.
+// WantsToken implements [sampler.Listener]. It reports whether the sampler should keep the client's SASL message (the token). The proxy
+// then replays that message at the other cluster, to test whether the login would work after a switch.
 func (h *needsSampler) WantsToken() bool {
 	return h.triesTokens() && h.s.p.trials.Due(h.trialKey(h.LoginNeed())) && h.secretStaysSafe()
 }
 
-// OnLogin implements [sampler.Listener]. It is called when the broker has accepted the client. token is the client's SASL message if that
-// is to be repeated at the other cluster, and otherwise nil.
+// OnLogin implements [sampler.Listener]. It is called when the broker has accepted the client, and tests whether the login would work at
+// the other cluster too. token is the client's SASL message, to be replayed at that cluster. It is nil if no replay is wanted.
 func (h *needsSampler) OnLogin(token []byte) {
 	h.tryWithoutSecret()
 	trials := h.s.p.trials
@@ -92,8 +97,9 @@ func (h *needsSampler) OnLogin(token []byte) {
 	}
 }
 
-// tryWithoutSecret tests the part of the client's login that needs no secret at the other cluster, if such a test is due. The test shows
-// whether that cluster has the port, and accepts the client's TLS certificate and SASL mechanism. h may be nil.
+// tryWithoutSecret tests whether the client could connect to the other cluster, if such a test is due. The test uses no password or token.
+// It shows whether the brokers can be reached at the configured port, and whether they accept the client's TLS certificate and SASL
+// mechanism. h may be nil.
 func (h *needsSampler) tryWithoutSecret() {
 	if h == nil || !h.LoggedIn() || !h.triesLogins() {
 		return
@@ -106,27 +112,30 @@ func (h *needsSampler) tryWithoutSecret() {
 		return
 	}
 
-	// If the client would reach the other cluster without SASL, a separate port or TLS, there is nothing to try.
+	// The test is useful only if the client would reach the other cluster with SASL, with TLS, or at a different port than Lockstep itself
+	// uses.
 	worthTrying := n.Mechanism != "" || at.Port != 0 || s.front.clusterOn(h.side.Other()).tlsFor(s.listener) != nil
 	if worthTrying && s.p.trials.Due(h.trialKey(n)) {
 		s.p.trials.Repeat(h.newTrial(n), nil)
 	}
 }
 
-// TryLogins makes one client of each user and library log in again, and tries that login at the other cluster. mirror names a front, or is
-// empty for all fronts. TryLogins needs Options.Needs, and returns when ctx ends.
+// TryLogins tests whether the clients' logins would work at the other cluster. For each combination of user and client library, it makes
+// one client log in again, and tries that login there. The argument mirror selects the front of one mirror, and "" selects all fronts.
+// TryLogins needs Options.Needs, and returns when ctx ends.
 func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 	p.trials.Open()
 	defer p.trials.Close()
-	// sides remembers each front's cluster. A switch often follows at once, and clients that have moved should not be disturbed on their
-	// new cluster.
+	// sides remembers the cluster that each front was using when this call first saw the front. A switch often begins while this call is
+	// still running, and clients that have moved should not be disturbed on their new cluster.
 	var sides sync.Map
 	// stays reports whether a client is still on the cluster that its front used when this call first saw that front.
 	stays := func(h *needsSampler) bool {
 		first, _ := sides.LoadOrStore(h.s.front.mirror, h.side)
 		return first == h.side
 	}
-	// A client that no longer needs a closed connection doesn't reconnect, and so doesn't log in. So each round closes another connection.
+	// To make a client log in again, the proxy closes one of its connections. But the client reconnects only if it still needs that
+	// connection. So the loop closes another connection in each round.
 	const round = 4 * time.Second
 	for ; ctx.Err() == nil; backoff.Sleep(ctx, round) {
 		// Connections in use are closed first, because their clients reconnect soon. Connections with a group member's heartbeats come
@@ -160,7 +169,8 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 
 func (h *needsSampler) closeForTrial(pause time.Duration) {
 	s := h.s
-	h.tryWithoutSecret() // this part of the test needs no new login by the client
+	// This checks the port, TLS and the SASL mechanism at the other cluster, for which the client need not log in again.
+	h.tryWithoutSecret()
 	if !h.triesTokens() || !h.LoginNeed().Triable() || !s.p.trials.RequestDiversion(h.trialKey(h.LoginNeed()), *s.frontState.client, pause) {
 		return
 	}
@@ -203,7 +213,8 @@ func (h *needsSampler) diverts(bare bool) bool {
 
 	d := &divertedLogin{bare: bare, tokens: make(chan []byte, 2)}
 	challenge := func(token []byte) { s.post(func() { s.deliver(d.challengeFrame(token)) }) }
-	// The client never gets the outcome. A refusal would be fatal to it, and after a success it would be logged in at the wrong cluster.
+	// The diverted login only tests the other cluster, so the client's connection is reset before the client learns the result. A refusal
+	// would be fatal to the client, and after a success it would be logged in at the wrong cluster.
 	end := func() {
 		s.post(func() {
 			eventloop.Reset(s.client)
@@ -221,7 +232,8 @@ func (h *needsSampler) mayDivert() bool {
 	s := h.s
 	switch {
 	case !h.triesTokens():
-		// The login needs no test at the other cluster: the clients will never return to that cluster, or the listener swaps logins.
+		// There are two cases in which this login needs no test. Either the clients are on the destination, and can't move back to the
+		// source. Or the listener swaps logins, and the accounts in the users file are tested instead.
 		return false
 	case !h.CanDivertLogin():
 		// Only a SCRAM login is diverted, and only from its first message on.

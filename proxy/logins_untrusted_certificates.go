@@ -9,9 +9,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
 
-// sessionCerts remembers the certificates and authorities of a connection's TLS handshakes with the client and the broker. The proxy uses
-// it to end the connection in two cases: the client's authority is no longer trusted, or the proxy's certificate for the brokers gets
-// another subject. As at a broker, the renewal or expiry of a certificate ends no connection.
+// sessionCerts remembers the certificates and certificate authorities (CAs) of a connection's TLS handshakes with the client and the
+// broker. The proxy uses it to end the connection in two cases. Either the CA of the client's certificate is no longer trusted. Or the
+// certificate that the proxy presents to the brokers is replaced by one with a different subject. As at a broker, the renewal or expiry of
+// a certificate ends no connection.
 type sessionCerts struct {
 	chain          []*x509.Certificate // the chain that the client has presented; nil unless it was verified
 	authorities    *x509.CertPool      // the authorities against which chain was last verified
@@ -29,8 +30,8 @@ func certificatesOf(tc *tls.Conn, settings *tls.Config) sessionCerts {
 	return sessionCerts{chain: state.PeerCertificates, authorities: settings.ClientCAs}
 }
 
-// presentedSubjects returns the subjects of the listener's broker_certificate, which the proxy presents to a cluster's brokers. It returns
-// "" if the session doesn't use that certificate, and so need not end when the subject changes.
+// presentedSubjects returns the subjects of the listener's broker_certificate, which the proxy presents to a cluster's brokers. The caller
+// remembers the result, and ends the session if it changes. The result is "" if the session doesn't use that certificate.
 func (s *session) presentedSubjects(to *cluster) string {
 	if s.own != nil {
 		// The client is Lockstep itself, which does not come through a configured listener.
@@ -47,8 +48,8 @@ func (s *session) presentedSubjects(to *cluster) string {
 	return tlsconf.Subjects(settings(to.bootstrap[0]))
 }
 
-// recheckCertificates ends the session if the client's authority is no longer trusted, or if the subject of broker_certificate has changed.
-// The session's periodic check calls it.
+// recheckCertificates ends the session if the CA that signed the client's certificate is no longer trusted, or if the subject of
+// broker_certificate has changed. The session's periodic check calls it.
 func (s *session) recheckCertificates() {
 	if s.certs.untrusted != nil {
 		// The previous check has begun to drain the session, and the open requests have had enough time to finish.
@@ -76,8 +77,8 @@ func (s *session) verifyAgain() {
 	}
 	chain, started := s.certs.chain, s.started
 	s.p.wg.Go(func() { // Verifying signatures takes too long for an event loop.
-		// The chain is verified for two points in time. The session's start lets a certificate pass that has expired since. The present
-		// time lets an authority pass that was renewed since.
+		// The chain may be valid at either of two times. The first time is the session's start, because the client's certificate may have
+		// expired during the session. The second is the present, because the CA's certificate may have been renewed during the session.
 		if trusted(chain, now, started) || trusted(chain, now, time.Now()) {
 			return
 		}
@@ -97,8 +98,8 @@ func trusted(chain []*x509.Certificate, authorities *x509.CertPool, at time.Time
 	return err == nil
 }
 
-// drainUntrusted ends the session because of a certificate. It lets the open requests finish, because the client may come back with another
-// certificate.
+// drainUntrusted ends the session because a certificate is no longer valid for it. The open requests still get their responses. The client
+// may reconnect with another certificate and carry on, so it should learn their outcome.
 func (s *session) drainUntrusted(gone error) {
 	s.certs.untrusted = gone
 	s.drain()

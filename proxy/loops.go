@@ -22,13 +22,14 @@ type loopPool struct {
 // their timers and parsers are all used on one loop, so they need no lock.
 type loop struct {
 	*eventloop.Loop
-	sessions     map[*session]struct{}
-	watches      map[*writeWatch]struct{}
-	orphans      map[eventloop.Conn]*Front // broker connections whose client has gone, and on which the broker may still handle writes
-	produced     [2]producedCounts         // counts of the records that clients have produced, indexed by [epoch.Side]
-	frames       [][]byte                  // free frame buffers
-	large        sync.Pool                 // free frame buffers above maxKeptFrameCap, as *[]byte
-	grantedBytes atomic.Int64              // the loop's buffered bytes that are in frames for which the memory budget has granted room
+	sessions map[*session]struct{}
+	watches  map[*writeWatch]struct{}
+	orphans  map[eventloop.Conn]*Front // broker connections whose client has gone, and on which the broker may still handle writes
+	produced [2]producedCounts         // counts of the records that clients have produced, indexed by [epoch.Side]
+	frames   [][]byte                  // free frame buffers
+	large    sync.Pool                 // free frame buffers above maxKeptFrameCap, as *[]byte
+	// grantedBytes counts the buffered bytes of large frames. Their memory was reserved in advance (memory_budget.go).
+	grantedBytes atomic.Int64
 
 	holding       map[*session]struct{} // the sessions that have responses held for zero loss
 	recheckPosted atomic.Bool           // a recheck of the held responses has been posted to the loop

@@ -12,8 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// Every listener replaces the member ids of moved consumers with the ids of their seats, because clients outlive a mirror and its front.
-// The request still goes over the client's own connection, so the broker applies that client's ACLs.
+// After a switch, a consumer goes on using its old member id, and the proxy replaces that id with the id of the consumer's seat. Every
+// listener does this, not only a front, because the consumer may keep running after the mirror and its front have been removed. The request
+// still goes over the client's own connection, so the broker applies that client's ACLs.
 
 // Members returns the table of the group members that the proxy has seen on the source or on the destination.
 func (f *Front) Members(side epoch.Side) *seats.MemberTable { return &f.clusterOn(side).members }
@@ -23,9 +24,9 @@ func (c *cluster) Issued(group, member string) bool {
 	return c.members.Has(group, member) || c.seats.Seats(group).Seat(member) != nil
 }
 
-// Seated implements [moved.Members]. It reports whether the last switch has moved the group's members to seats on this cluster. The cluster
-// then has no members left from an earlier time. Each attempt at a switch has a number, and g.Number is the attempt that has created the
-// group's seats.
+// Seated implements [moved.Members]. It reports whether the last switch has created seats for the group's members on this cluster. If so,
+// the group has no stale members from the last time that the clients used this cluster. Attempts at a switch are numbered, and the ledger
+// stores which attempt has created a group's seats.
 func (c *cluster) Seated(group string) bool {
 	g := c.seats.Group(group)
 	if g == nil {
@@ -44,11 +45,12 @@ func (c *cluster) Seated(group string) bool {
 	return false
 }
 
-// movesMembers reports whether a switch moves the session's group members to seats. That is the case if the session has a front whose
-// source has a ledger too.
+// movesMembers reports whether a switch creates seats for the consumers that use this session's front. Lockstep creates seats only if both
+// clusters have a ledger.
 func (s *session) movesMembers() bool { return s.front != nil && s.front.sourceLedger != nil }
 
-// needsMember reports whether a request must be buffered for translateMember.
+// needsMember reports whether a request must be buffered because it may come from a group member. The proxy may then have to replace the
+// member id with a seat's id, remember the member for a later switch, or edit the response (translateMember).
 func (s *session) needsMember(h requestHead) bool {
 	switch {
 	case !s.frontState.heartbeatSince.IsZero():
@@ -98,9 +100,9 @@ func (s *session) translateMember(x *exchange) {
 	s.protectEvicted(x, q, body)
 }
 
-// readSeats makes group requests wait after a front has opened to a cluster, until that cluster's ledger has been read to its end. The
-// seats and the switch's decision are in different partitions of the ledger, so the seats may be read later. A member would be evicted if
-// its request passed before its seat was read.
+// readSeats reads a cluster's ledger to its end, when a front begins to pass its clients to that cluster. Meanwhile, the requests of group
+// members wait. The seats may be in a different ledger partition than the entry that has made the front move, so this instance may not have
+// read them yet. A member would be evicted if its request passed before its seat was read.
 func (p *Proxy) readSeats(r *route) {
 	r.seatsUnread.Store(true)
 	asked := time.Now()

@@ -15,8 +15,9 @@ import (
 // group.max.session.timeout.ms.
 const evictedFor = 30 * time.Minute
 
-// expectsEvicted reports whether a failover has lately brought clients to the session's cluster. "Lately" means within evictedFor of the
-// failover, or of the time when this front moved its clients. A front whose network link was down moves them only when the link is back.
+// expectsEvicted reports whether group members may still arrive that have lost their membership in a failover, because this cluster's
+// coordinator doesn't know them. They are expected for the time evictedFor after the failover. They are also expected for that long after
+// this front has moved its clients, which can be much later if the front's network link was down.
 func (s *session) expectsEvicted() bool {
 	f, r := s.front, s.route
 	if f == nil {
@@ -29,16 +30,19 @@ func (s *session) expectsEvicted() bool {
 	return time.Since(began) < evictedFor || time.Since(r.movedAt) < evictedFor
 }
 
-// protectEvicted handles a request of a group member that a failover has evicted. It keeps the member's commits from being stored, and
-// keeps the member's application from getting a fatal error. It must be called after translateMember has added its edit of the response,
-// because that edit must see the coordinator's unchanged response.
+// protectEvicted handles a request of a group member that has lost its membership in a failover, because the new cluster's coordinator
+// doesn't know it. protectEvicted keeps the member's commits from being stored, and keeps the member's application from getting a fatal
+// error.
+//
+// protectEvicted must be called after translateMember has added its edit of the response. Edits run in order, and translateMember's edit
+// must see the coordinator's unchanged response.
 func (s *session) protectEvicted(x *exchange, q *seats.Request, body []byte) {
 	r := s.route
 	if !s.expectsEvicted() {
 		return
 	}
-	// With group.protocol=consumer, a member has the same id on every cluster. So only a response since the clients' last move shows that
-	// the member has joined on this cluster.
+	// With group.protocol=consumer, a member has the same id on every cluster, so a known id proves nothing. The member counts as joined
+	// only if this cluster's coordinator has accepted one of its requests since the clients last moved.
 	if r.members.HeardSince(q.Group, q.SeatID(), r.movedAt) {
 		return
 	}
@@ -64,7 +68,7 @@ func (s *session) expectsEvictedStreams() bool {
 	if s.expectsEvicted() {
 		return true
 	}
-	// Unlike other members, streams members are evicted by a planned switch too.
+	// A failover evicts the members of all groups. A planned switch evicts only members with group.protocol=streams.
 	return s.front != nil && time.Since(s.route.movedAt) < evictedFor
 }
 
@@ -113,8 +117,9 @@ func (d *droppedCommits) add(now time.Time) {
 	d.last = now
 }
 
-// DroppedCommits returns how many commits of evicted members were acknowledged but not stored after the latest failover to a side, and when
-// the last such commit came.
+// DroppedCommits returns how many offset commits the proxy has acknowledged but not stored since the latest failover to the given cluster,
+// and when the last such commit came. These commits come from consumers that have lost their group membership in the failover, and have not
+// joined again yet.
 func (p *Proxy) DroppedCommits(side epoch.Side) (count int, last time.Time) {
 	d := &p.dropped[side]
 	d.mu.Lock()

@@ -9,8 +9,8 @@ import (
 )
 
 // Responses come in the order of their requests, so a heartbeat can't overtake a request that waits for a switch. If the wait lasted long,
-// the member would be removed from its group (W19). So the front itself responds to the waiting request, and the client repeats that
-// request.
+// the member would be removed from its group (W19). So the front itself responds to the waiting request, with a retriable error or an empty
+// Fetch response. The heartbeat can then go on, and the client repeats the other request.
 
 // heartbeatWait is how long a heartbeat may wait behind another request. Most switches are over by then, and the shortest default session
 // timeout is 10 s.
@@ -55,14 +55,16 @@ func beginsWith(b []byte, key int16) bool {
 // the 10 s after which franz-go gives a request up.
 const heartbeatLimit = 7 * time.Second
 
-// heartbeatOverdue reports whether a ConsumerGroupHeartbeat has waited for a switch so long that it must pass, or the member's session
-// would time out. The client then gets NOT_COORDINATOR instead of the broker's response, so that no partition is reassigned (W45).
+// heartbeatOverdue reports whether a ConsumerGroupHeartbeat has waited for a switch for heartbeatLimit. The front then forwards the
+// heartbeat, to keep the member's session from timing out. But the front replaces the broker's response with NOT_COORDINATOR, so that the
+// member gets no new assignment during the switch (W45).
 func (s *session) heartbeatOverdue() bool {
 	return !s.frontState.heartbeatSince.IsZero() && time.Since(s.frontState.heartbeatSince) >= heartbeatLimit
 }
 
-// unblockHeartbeat lets a heartbeat pass that is queued behind requests which wait for a switch, so that the member stays in its group. The
-// front responds to those requests itself. It can do that only if a request has a response that means "try again".
+// unblockHeartbeat keeps a member in its group when its heartbeat is queued behind requests that wait for a switch. The front responds to
+// those requests itself, so that the heartbeat can go to the broker. The front can do that only for requests that have a response which
+// means "try again".
 func (s *session) unblockHeartbeat() {
 	s.enter()
 	defer s.leave()
@@ -122,9 +124,12 @@ const (
 	workersMaxWait = 20 * time.Second
 )
 
-// workersWaitLeft returns how long a Kafka Connect worker must still wait for the other workers. after is the time since the clients moved.
-// The wait ends workersSpread after the first worker's arrival, because many logins at once can delay all workers alike. An arrival before
-// memberLag counts as one at memberLag, because the workers' connections close only then.
+// workersWaitLeft returns how long a Kafka Connect worker's SyncGroup must still wait, so that the worker doesn't form its group alone
+// after a switch. The argument is the time since the clients moved.
+//
+// The wait ends workersSpread after the first SyncGroup of any worker. It is measured from that request, because many logins at once can
+// delay all workers alike. But it is measured from memberLag at the earliest, because the front closes the workers' old connections only
+// then.
 func (r *route) workersWaitLeft(after time.Duration) time.Duration {
 	r.workersDeadline.CompareAndSwap(0, int64(min(max(after, memberLag)+workersSpread, workersMaxWait)))
 	return time.Duration(r.workersDeadline.Load()) - after
@@ -132,8 +137,10 @@ func (r *route) workersWaitLeft(after time.Duration) time.Duration {
 
 // awaitsWorkers reports whether the frame at the start of b is a Kafka Connect worker's SyncGroup that must wait for the other workers
 // (W19). The workers keep running their tasks while they join again. So a worker that formed the group alone would start all tasks a second
-// time. Delaying the SyncGroup is enough, because an assignment takes effect only with it. The broker refuses the SyncGroup once another
-// member has joined.
+// time.
+//
+// Delaying the SyncGroup is enough, because an assignment takes effect only with it. If another worker joins meanwhile, the broker refuses
+// the delayed SyncGroup, and the workers form the group together.
 func (s *session) awaitsWorkers(b []byte) bool {
 	if !beginsWith(b, protocol.KeySyncGroup) {
 		return false

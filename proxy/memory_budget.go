@@ -12,14 +12,15 @@ import (
 // memoryBudget limits the memory that the proxy uses to buffer requests and responses (limits.proxy_memory). The limit is divided into two
 // halves.
 //
-// The first half is for streamed bytes. When more than a high-water mark is buffered for a slow client or broker, the proxy stops reading
-// from the sender. The high-water mark is at most a quarter of the free memory. So ten slow readers get 4 MiB each, a thousand get 260 KiB
-// each, and some memory is always left. No connection waits for this half, because each may always buffer floorBytes.
+// The first half is for bytes that are relayed as they arrive, and pile up for a slow client or broker. When one receiver's bytes exceed a
+// threshold, the proxy stops reading from the sender. The threshold is at most a quarter of the free memory. So ten slow readers get 4 MiB
+// each, a thousand get 260 KiB each, and some memory is always left. No connection waits for this half, because each may always buffer
+// floorBytes.
 //
 // The second half is for requests and responses that are buffered whole, because the proxy handles or rewrites them. They count until a
-// slow reader has read them. A connection requests memory for a large frame when the frame's size is known, and isn't read until the memory
-// is granted. Memory is granted in the order of the requests, with two exceptions. A connection that already has memory skips the queue,
-// because it can free nothing until it gets the rest. So does a connection that copies partitions which zero loss protects.
+// slow reader has read them. A connection reserves memory for a large frame when the frame's size is known, and isn't read until the memory
+// is granted. Connections get memory in turn, but two kinds skip the queue. One is a connection that already has memory, because it can
+// free nothing until it gets the rest. The other is the mirror's own connection for partitions with zero_loss.
 //
 // A connection that keeps memory for long while others wait is closed with ReasonMemory, unless the proxy itself is still handling its
 // request.
@@ -37,7 +38,7 @@ type memoryBudget struct {
 }
 
 const (
-	floorBytes      = 16 << 10 // may always be buffered for one client or broker
+	floorBytes      = 16 << 10 // Each connection may buffer this many bytes, even if the memory limit is reached.
 	largeFrameBytes = 64 << 10 // smaller frames are buffered without reserving memory
 	memoryPatience  = 10 * time.Second
 )
@@ -53,7 +54,8 @@ func newBudget(e *loopPool, limit func() int64) *memoryBudget {
 	return &memoryBudget{limit: limit, patience: memoryPatience, streamedBytes: e.streamedBytes}
 }
 
-// freeForStreams returns the free bytes in the half of the budget that is for streamed bytes.
+// freeForStreams returns how much memory is left for bytes that are relayed as they arrive. Those bytes may use half of
+// limits.proxy_memory. The other half is for frames that are buffered whole.
 func (b *memoryBudget) freeForStreams() int64 {
 	limit := b.limit()
 	granted := b.granted.Load()
@@ -79,8 +81,8 @@ func (b *memoryBudget) fetchSize(most int32) int32 {
 	return int32(min(int64(most), max(free, 4*largeFrameBytes)))
 }
 
-// acquire either grants n bytes and returns nil, or queues a request and returns it. A request of any size is granted while nothing else is
-// granted.
+// acquire either grants n bytes and returns nil, or queues a request and returns it. If no memory is currently granted to anybody, n may
+// even exceed the limit.
 func (b *memoryBudget) acquire(n int64, ready func()) *memoryRequest {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -153,7 +155,7 @@ func (b *memoryBudget) first() *memoryRequest {
 // connection has one reservation for its requests, and one for its responses.
 type reservation struct {
 	room        int64
-	inSockets   int64 // the part of room that waits in the sockets' queues
+	inSockets   int64 // inSockets is how many of the reserved bytes hold data that is queued for sending on a socket.
 	since       time.Time
 	request     *memoryRequest // the queued request, or nil; room is requested for one frame at a time
 	grantedSize int            // the size of a frame whose room is granted but whose buffering has not begun, or 0

@@ -13,7 +13,8 @@ import (
 const translateWait = 10 * time.Second
 
 // offsetTranslator converts between the offsets that clients see and the brokers' own offsets, by reading the brokers' logs. The proxy
-// needs this for share groups, and for groups whose topics are detached with their offsets. It implements virtual.Translator.
+// needs this for share groups, whose positions the broker keeps in its own offsets. It also needs this for a group's offsets from before a
+// detach with same_offsets. It implements virtual.Translator.
 type offsetTranslator struct {
 	p       *Proxy
 	cluster *cluster

@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A front stores in the other cluster's ledger which producer has initialised a transactional id, and with which timeout. After a failover,
-// a producer that Kafka had fenced then stays fenced, and the other producers keep their timeouts (W32).
+// A front stores in the other cluster's ledger which producer has initialised a transactional id, and with which timeout. As a result, a
+// fenced producer stays fenced after a failover, and the other producers keep their timeouts (W32).
 
 // initRecorder stores the InitProducerId requests of one cluster's clients in the other cluster's ledger, so that producer fencing and
 // transaction timeouts survive a failover. It covers the time since the clients last moved to their cluster. A nil initRecorder stores
@@ -39,7 +39,7 @@ func (f *Front) newInitRecorder(side epoch.Side, snapshot *txnnote.Snapshot) *in
 		return nil
 	}
 
-	// All waves share the ledger entries of their mirror, because they share the transaction coordinators.
+	// The requests are stored under the mirror's name, even for a wave's clients, because all waves share the transaction coordinators.
 	t := &initRecorder{writer: &txnnote.InitWriter{Store: other.txnStore(f.root().mirror), Go: f.p.background, Log: f.p.log}}
 	if snapshot != nil {
 		t.movedAt = snapshot.At
@@ -56,8 +56,9 @@ func (t *initRecorder) store(entry txnnote.ProducerInit) (stored <-chan struct{}
 	return t.writer.Enqueue(entry)
 }
 
-// storeMove stores the time at which the clients have moved to the given cluster, in both clusters' ledgers. The ledger of the cluster that
-// they have left also gets the transactional ids. The caller holds f.mu, and is about to open the front to the given cluster.
+// storeMove stores in both clusters' ledgers when the clients moved to the given cluster. The snapshot's list of transactional ids is
+// stored only on the former cluster. A later failover back to that cluster needs the list, even if the given cluster is lost. The caller
+// holds f.mu, and is about to pass the clients to the given cluster.
 func (f *Front) storeMove(side epoch.Side, snapshot *txnnote.Snapshot) {
 	if f.sourceLedger == nil || snapshot == nil {
 		return
@@ -74,7 +75,8 @@ func (f *Front) storeMove(side epoch.Side, snapshot *txnnote.Snapshot) {
 	}
 }
 
-// handle lets the handler inner serve an InitProducerId, and has the result stored if the producer is transactional.
+// handle passes an InitProducerId to the wrapped request handler. If the producer is transactional, the result is stored in the other
+// cluster's ledger, so that producer fencing survives a failover.
 func (t *initRecorder) handle(x *exchange, inner requestHandler) {
 	q := kmsg.NewPtrInitProducerIDRequest()
 	if protocol.DecodeBody(x.hdr.Version, x.frame[x.hdr.HeaderLen:], q) != nil || q.TransactionalID == nil {
@@ -92,8 +94,8 @@ func handleOrForward(x virtual.Exchange, h requestHandler) {
 	}
 }
 
-// initExchange wraps the handling of one InitProducerId request. It intercepts the response as the client will get it, to store the
-// producer in the other cluster's ledger.
+// initExchange wraps the handling of one InitProducerId request. It intercepts the response, to store the transactional id, its timeout and
+// the new producer id and epoch in the other cluster's ledger. After a failover, that entry keeps older producers fenced.
 type initExchange struct {
 	*exchange
 	recorder *initRecorder
@@ -108,9 +110,10 @@ func (t *initExchange) Forward() {
 	})
 }
 
-// Reply stores the producer in the other cluster's ledger, and sends the response. If zero_loss protects transactions, the response to a
-// new producer waits until the producer is stored. After the response, the producer assumes that all earlier producers with its
-// transactional id are fenced.
+// Reply sends the InitProducerId response. It also stores the producer in the ledger of the cluster to which the clients would fail over.
+//
+// Once a new producer has the response, it assumes that all earlier producers with its transactional id are fenced. After a failover, only
+// the ledger entry guarantees that. So if zero_loss protects transactions, the response to a new producer waits until the entry is stored.
 func (t *initExchange) Reply(body [][]byte) {
 	x := t.exchange
 	response := bytes.Join(body, nil)

@@ -6,13 +6,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// When librdkafka has lost all its connections, as at every failover, it starts anew from its bootstrap address. But its producer goes on
-// waiting for the group's coordinator among the brokers that it has dropped. So send_offsets_to_transaction hangs after its
-// AddOffsetsToTxn, until any connection begins or ends (rd_kafka_coord_req_fsm in rdkafka_coord.c;
-// https://github.com/confluentinc/librdkafka/issues/5511). A front wakes the producer by closing the connection of the AddOffsetsToTxn.
+// This file works around a hang in librdkafka's transactional producer. At every failover, the producer loses all connections, and starts
+// anew from its bootstrap address. But it still looks for the group's coordinator among the brokers that it has dropped. So
+// send_offsets_to_transaction hangs after the AddOffsetsToTxn request (rd_kafka_coord_req_fsm in rdkafka_coord.c;
+// https://github.com/confluentinc/librdkafka/issues/5511). The producer wakes up whenever one of its connections opens or closes. So a
+// front closes the connection that carried the AddOffsetsToTxn.
 //
-// The TxnOffsetCommit may pass through another instance, so the only sign of the hang is that no EndTxn follows. A producer that is merely
-// slow connects again, as it does when a broker closes an idle connection.
+// The only sign of the hang is that no EndTxn follows, because the TxnOffsetCommit may pass through another instance. So the front may also
+// close the connection of a producer that is merely slow. That is harmless: the producer connects again, as it does when a broker closes an
+// idle connection.
 
 // wakeAfter is how long a connection may be idle after an AddOffsetsToTxn before the front closes it. It is well below the usual
 // transaction timeouts, and far above the usual time between sending the offsets and committing.

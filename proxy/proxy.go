@@ -39,7 +39,7 @@ type Options struct {
 	TLS func(addr string) *tls.Config
 	// ClientOptions set TLS and SASL for the proxy's own connection, which lists the destination's brokers.
 	ClientOptions []kgo.Opt
-	// Sources says how to reach the source of each mirror that a Listener.Cutover names.
+	// Sources says how to reach the source cluster of each mirror that has a front. Its key is the mirror's name, as in Listener.Cutover.
 	Sources map[string]Source
 	// Net is the network on which clients are served. If it is nil, the operating system's network is used.
 	Net network.Net
@@ -54,14 +54,15 @@ type Options struct {
 	// View is the instance's copy of the destination's ledger, which says which topics are mirrored and how to translate their offsets. If
 	// it is nil, all requests pass through.
 	View *ledger.View
-	// Writer writes to the destination's ledger. It stores the log start offset if a client's DeleteRecords sets that offset in a hole of a
-	// failed-over partition. If Writer is nil, the log start moves to the next record instead.
+	// Writer writes to the destination's ledger. The proxy needs it when a client's DeleteRecords moves the log start of a failed-over
+	// partition to an offset without a record (a hole). That offset is then stored in the ledger. If Writer is nil, the log start moves on
+	// to the next record instead.
 	Writer *ledger.Writer
 	// FetchUpstreamMaxBytes is the most that the proxy fetches from a broker for one client Fetch that includes mirrored topics. The
 	// default is 8 MiB.
 	FetchUpstreamMaxBytes int32
 
-	// Names are the names of the source and the destination in the log. They may be empty.
+	// Names are what log messages call the source and the destination. They may be empty.
 	Names [2]string
 	// Needs collects the APIs, rights and logins that the fronts' clients rely on. If it is set, the fronts also try their clients' logins
 	// at the other cluster.
@@ -407,8 +408,8 @@ func (p *Proxy) awaitLedger(ctx context.Context, fronts ...*Front) bool {
 // Addr is the bootstrap address of the first listener.
 func (p *Proxy) Addr() net.Addr { return p.listeners[0].lns[0].Addr() }
 
-// Ready returns nil if the proxy can serve clients: it is not shutting down, and it either has the list of the destination's brokers or
-// passes clients to a source.
+// Ready returns nil if the proxy can serve clients. The proxy must not be shutting down, and must know the destination's brokers. But if a
+// front is serving its clients from its mirror's source, the proxy is ready even without the destination.
 func (p *Proxy) Ready() error {
 	if p.ending.Load() {
 		return errors.New("shutting down")

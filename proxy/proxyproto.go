@@ -70,8 +70,8 @@ func proxyHeaderLen(b []byte) (n int, more bool, err error) {
 func parseProxyHeader(b []byte) (net.Addr, error) {
 	isV2 := len(b) >= proxyV2Head && strings.HasPrefix(string(b), proxyV2)
 	if isV2 && b[12] == 0x21 && b[13] == 0 {
-		// Byte 12 says version 2 with the command PROXY, and byte 13 that the address family is unspecified. The protocol leaves
-		// such a header to the receiver, and go-proxyproto would refuse it.
+		// The header has version 2 and the command PROXY (byte 12), but no address family (byte 13). The protocol lets the receiver accept
+		// or reject such a header. go-proxyproto would reject it, so it is accepted here.
 		return nil, nil
 	}
 	h, err := proxyproto.Read(bufio.NewReader(bytes.NewReader(b)))

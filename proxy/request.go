@@ -55,12 +55,13 @@ type requestHead struct {
 	size         int // the frame's size without its size field
 	key, version int16
 	corr         int32
-	noResponse   bool          // a Produce with acks=0; only known if the request streams
+	noResponse   bool          // noResponse marks a Produce with acks=0. It is not set for a Produce that is buffered whole.
 	timeout      time.Duration // the timeout of a Produce that streams
 	kind         requestKind
 	forHandler   bool // the request handler intercepts this API
 	forUsage     bool // the front must read which topics and groups the request uses (waves_usage.go)
-	sampled      bool // the request is read for the sample of what clients rely on (clients_needs.go)
+	// sampled is set if the proxy reads this request to learn which APIs, rights and logins the client relies on (clients_needs.go).
+	sampled bool
 }
 
 // requestKind says how the proxy treats a client's frame: for example, whether it streams the frame to the broker, buffers it whole, or
@@ -77,11 +78,13 @@ const (
 )
 
 // consume processes the client's bytes in b, and returns how many it has taken. It stops at the end of b, or at the start of a frame that
-// must wait. Consecutive frames that stream go to the broker in one write.
+// must wait. If several consecutive frames need no buffering, consume sends them to the broker in one write.
 func (s *session) consume(b []byte) int {
 	r := &s.req
 	i, run := 0, 0 // b[run:i] is to be passed on
-	again := false // carry has enough bytes now, perhaps the whole frame
+	// again is set when r.carry has collected enough of a frame's start to parse it. The loop must then run once more, even if b is used
+	// up.
+	again := false
 	for (i < len(b) || again) && !s.closed {
 		again = false
 		switch {
@@ -109,7 +112,8 @@ func (s *session) consume(b []byte) int {
 			continue
 		}
 
-		// A frame begins here. If a part of the frame is in carry, the frame has already been allowed to pass.
+		// A frame begins here, so check whether it must wait. If r.carry holds the frame's first bytes from an earlier read, that check was
+		// made when they arrived.
 		if len(r.carry) == 0 && (s.blocked() || s.mustWait(b[i:])) {
 			break
 		}
@@ -145,12 +149,13 @@ func (s *session) consume(b []byte) int {
 			return i
 		}
 		if head.kind == reqBuffer && !s.reserveFrame(&s.reqMemory, head.size, func() {}) {
-			// The request waits in pending until there is memory to buffer it.
+			// The request stays in s.pending until there is memory to buffer it.
 			s.writeUpstream(b[run:i])
 			return i
 		}
 		if head.kind != reqBuffer {
-			s.reqMemory.grantedSize = 0 // Any granted memory is not needed, because the topic is no longer mirrored.
+			// The request may have been granted memory for buffering, and then ceased to need it, because its topic is no longer mirrored.
+			s.reqMemory.grantedSize = 0
 		}
 
 		s.requests++
@@ -244,11 +249,12 @@ func (s *session) awaitResponse(h requestHead, q held.Request, edit moved.Edit) 
 var errUnknownAPI = errors.New("request was not offered in ApiVersions")
 
 // maxSmallFrame is the size limit for a SaslHandshake v0 (a client id and a mechanism), and for an ApiVersions to which the proxy responds
-// itself. Both are buffered without reserving memory.
+// itself. The proxy buffers both whole. A frame of this size is too small to need a reservation under limits.proxy_memory.
 const maxSmallFrame = largeFrameBytes - 1
 
-// guardPrefixLen is how many bytes of a request the proxy awaits before it decides to buffer the request for package guard. For most
-// requests, these bytes show that no check is needed, and the request can stream.
+// guardPrefixLen is how many bytes of a request the proxy reads to decide whether the request may change one of Lockstep's own topics,
+// groups or transactional ids. If it may, the request is buffered, and package guard checks it. For most requests, these bytes rule that
+// out, and no buffering is needed.
 const guardPrefixLen = 512
 
 // inspect reads the start of a frame, including its size field, and decides how to treat the request. If need > 0, inspect must be called
@@ -291,9 +297,9 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		return 0, h, fmt.Errorf("%w: %s version %d, offered are %d to %d", errUnknownAPI, api.Name, h.version, api.Min, api.Max)
 	}
 
-	// Two kinds of SASL request are buffered. The first is any further login of a client whose login is swapped, to which the proxy
-	// responds itself. The second is a SaslHandshake v0, whose mechanism the proxy must read. The mechanism determines how many bare tokens
-	// follow, which must not be taken for requests.
+	// Two kinds of SASL request are buffered. First, a client whose login is swapped may try to log in again, and the proxy responds to
+	// that attempt itself. Second, the proxy must read the mechanism in a SaslHandshake v0. The mechanism determines how many bare tokens
+	// follow, and those tokens must not be mistaken for requests.
 	loginAfterSwap := saslserver.IsSASL(h.key) && s.swaps()
 	rawHandshake := h.key == protocol.KeySaslHandshake && h.version == 0
 	if loginAfterSwap || rawHandshake {
@@ -312,7 +318,8 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	if s.needsWholeRequest(&h) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
 		case size <= most, !api.Has(protocol.TouchHandled):
-			// The lower limit applies only to APIs that a handler decodes, because only their requests grow in memory.
+			// api.MaxHandled can be smaller than limits.max_frame_bytes, because decoding takes many times a request's size. So it applies
+			// only to APIs that a handler decodes.
 			h.kind = reqBuffer
 		default:
 			return 0, h, fmt.Errorf("%w: %s with %d bytes, at most %d are looked into for mirror topics",
@@ -384,8 +391,8 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	if h.kind == reqDivert {
 		err = s.frontState.sampler.diverted.forward(h, frame)
 	}
-	// A header that can't be parsed is an error, except for an ApiVersions of an unknown version (reqLocal without SASL). The client needs
-	// the response to that request to fall back to an older version.
+	// A header that can't be parsed is an error. The exception is an ApiVersions of an unknown version. The proxy must respond to it, so
+	// that the client can fall back to an older version.
 	malformed := err != nil && (h.kind != reqLocal || saslserver.IsSASL(h.key))
 	if malformed || h.kind == reqDivert {
 		// The frame does not go to this broker. It is either malformed, or a SASL message that was just handed over to test the client's
@@ -435,8 +442,8 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	// txnRecorder is set if zero_loss.transactions requires the request to be stored on the other cluster.
 	x.txnRecorder = s.txnRecorder(h.key)
 	if x.localResponse == nil && !x.guarded {
-		// The proxy has no ready response, and the guard need not check the request. So the request can go to the broker at once, unless
-		// the handler for this cluster must see it.
+		// The proxy doesn't respond to this request itself, and need not check it for forbidden changes. So the request can go to the
+		// broker at once, unless it has to be translated, for example for a mirrored topic.
 		x.skipHandler = !h.forHandler || !s.needsHandler(x)
 	}
 	if x.skipHandler && x.txnRecorder == nil {

@@ -75,7 +75,7 @@ func (s *session) consumeResponses(b []byte) {
 	for i < len(b) && !s.closed {
 		switch {
 		case r.tail != nil:
-			// The bytes continue a response that streams, but whose broker addresses at the end must be rewritten.
+			// The bytes continue a response that is relayed as it arrives. Only the broker addresses at its end are rewritten.
 			n := min(r.left, len(b)-i)
 			pass, tail, err := r.tail.Feed(b[i : i+n])
 			if err != nil {
@@ -149,13 +149,14 @@ func (s *session) consumeResponses(b []byte) {
 		a := s.inflight.head()
 		forwardedFetch := returnsRecords(a.key) && a.kind != respOwn // respOwn marks a request that the proxy has made itself
 		if forwardedFetch && r.headN < tailHead && a.topicsVersion != s.route.topicsVersion() {
-			// The set of mirrored topics has changed while the Fetch waited, and its response has not begun to stream. The response is
-			// buffered, so that the handler can refuse it if it contains a mirrored topic. The client would otherwise see the broker's own
-			// offsets instead of the source's (M3).
+			// A topic may have become mirrored while the Fetch waited at the broker. The response would then have the broker's own offsets
+			// for that topic, but the client must see the source's (M3). No byte has gone to the client yet. So the response is buffered,
+			// and is refused if it contains a mirrored topic.
 			a.kind = respRewrite
 		}
 		if r.headN == 0 && a.kind != respOwn && s.withholdsRecords(a.key) {
-			// During a switch, these records could take the consumer beyond the offsets that the other cluster has (W31).
+			// The client gets an empty Fetch response instead of the broker's. During a switch, further records could take the consumer
+			// beyond the end of the copy on the other cluster (W31).
 			s.withholdRecords(a)
 		}
 		wouldStream := a.kind <= respTail
@@ -167,7 +168,9 @@ func (s *session) consumeResponses(b []byte) {
 
 		need := usualHead
 		switch a.kind {
-		case respTail: // These responses always have a flexible header, so the count of header tags is needed too.
+		case respTail:
+			// A response whose end is rewritten always has a flexible header. The count of header tags is read too, because tags would
+			// shift the start of the body.
 			need = tailHead
 		case respToken:
 			need = protocol.FrameSizeLen
@@ -200,10 +203,11 @@ func (s *session) consumeResponses(b []byte) {
 			kind = respRewrite // The header has tags, which no broker sends yet, so the response is buffered instead.
 		}
 		if (kind <= respTail || kind == respToken) && s.sampleStreamed(a, int(size), head) {
-			// The front samples what its clients need, and must read this response whole for that.
+			// The proxy must read this response whole, to learn which APIs and rights the client relies on.
 			kind = respRewrite
 		}
-		// These kinds pass on as their bytes come: unchanged, with new broker addresses at the end, or as a bare SASL token.
+		// Three kinds of response are relayed without buffering: an unchanged response, a response that only gets new broker addresses at
+		// its end, and a bare SASL token.
 		streams := kind == respStream || kind == respTail || kind == respToken
 		if !streams && int(size) > s.p.limits().MaxFrameBytes {
 			// The limit bounds the proxy's memory, so it applies only to a response that must be buffered whole.
@@ -258,8 +262,9 @@ func (s *session) consumeResponses(b []byte) {
 	s.deliver(b[run:i])
 }
 
-// directMin and directMax limit the reads that go straight from the socket into a buffered response. Such reads are used while at least
-// directMin bytes are missing. One read takes at most directMax bytes, so that the loop's other connections get their turn.
+// directMin and directMax limit the reads that go straight from the socket into a response's buffer. Such reads are used while at least
+// directMin bytes of the response have yet to arrive. One read takes at most directMax bytes, so that the loop's other connections get
+// their turn.
 const (
 	directMin = 16 << 10
 	directMax = 1 << 20

@@ -21,14 +21,15 @@ const (
 
 // inflightRequest describes a request that was sent to the broker and awaits its response. It tells the proxy how to treat that response.
 type inflightRequest struct {
-	key, version  int16
-	corr          int32
-	kind          respKind
-	afterAcks0    bool      // the request follows a Produce with acks=0, so its response shows that the Produce was handled
-	settleWaits   bool      // [Front.Settle] waits for the response
-	x             *exchange // the exchange that has sent the request, for respOwn
+	key, version int16
+	corr         int32
+	kind         respKind
+	afterAcks0   bool // the request follows a Produce with acks=0, so its response shows that the Produce was handled
+	settleWaits  bool // [Front.Settle] waits for the response
+	// x is set if the proxy has sent the request itself (respOwn). It is the client's request that the proxy is serving.
+	x             *exchange
 	cb            func(body []byte, err error)
-	edit          moved.Edit // the last change to apply to the response, or nil
+	edit          moved.Edit // edit changes the response after all other rewriting. It may be nil.
 	topicsVersion uint64     // the version of the set of mirrored topics when a Fetch was passed on
 	request       held.Request
 }
@@ -62,7 +63,8 @@ func (f *inflightQueue) push(a inflightRequest) {
 	f.n++
 }
 
-// pushAhead inserts a request before the newest n entries. The request also overtakes any Produce with acks=0 among them.
+// pushAhead inserts a request into the queue, ahead of the newest n requests. A Produce with acks=0 has no entry in the queue, and so
+// doesn't count towards n. If such a Produce is among the newest requests, the inserted request goes ahead of it too.
 func (f *inflightQueue) pushAhead(a inflightRequest, n int) {
 	newestIsAcks0 := f.newestIsAcks0
 	f.push(a)

@@ -53,24 +53,28 @@ type session struct {
 	depth    int
 	closed   bool
 
-	clientEOF     bool
-	brokerEOF     bool  // the broker has closed while its last response waits for memory
-	brokerErr     error // the error that came with brokerEOF
-	clientFull    bool  // the bytes buffered for the client are above the high-water mark
-	upstreamFull  bool
-	sentFirstByte bool // sendFirstByte has sent a byte of the first response early
+	clientEOF    bool
+	brokerEOF    bool  // the broker has closed while its last response waits for memory
+	brokerErr    error // the error that came with brokerEOF
+	clientFull   bool  // the bytes buffered for the client are above the high-water mark
+	upstreamFull bool
+	// sentFirstByte is set if the client has got the first byte of its first response in advance (see sendFirstByte). That byte must not be
+	// sent again.
+	sentFirstByte bool
 	draining      bool
 	// set when the connection has reached its maximum age (connection_age.go), or when the client must log in again for a test of its login
 	closeWhenIdle bool
 	ageShare      float64 // this session's random fraction of Limits.MaxAge
 
-	reqMemory   reservation // memory for requests that are buffered whole
-	respMemory  reservation // memory for responses that are buffered whole
-	pending     []byte      // client bytes that can't be consumed yet
-	req         requestParser
-	resp        responseParser
-	inflight    inflightQueue
-	touched     ledger.Touched   // the topics of the writes that the broker may not have handled yet; emptied when no request is open
+	reqMemory  reservation // memory for requests that are buffered whole
+	respMemory reservation // memory for responses that are buffered whole
+	pending    []byte      // client bytes that can't be consumed yet
+	req        requestParser
+	resp       responseParser
+	inflight   inflightQueue
+	// touched has the topics of the writes that the broker may not have handled yet. A switch must read the end offsets of these topics
+	// again. The set is emptied once all requests have their responses.
+	touched     ledger.Touched
 	writesTo    ledger.TopicHash // the topic of a Produce that is being read
 	held        heldResponses
 	waiting     *exchange // a buffered request that waits until all earlier requests have their responses
@@ -178,8 +182,8 @@ func (s *session) closeAfterPanic(r any) {
 	s.close(ReasonInternal, fmt.Errorf("panic: %v", r))
 }
 
-// pump starts waiting exchanges and consumes the client's pending bytes until the session is blocked. An exchange is a request that the
-// proxy handles itself, instead of streaming it to the broker.
+// pump continues the session's work until the session is blocked. It processes the client's bytes in s.pending. It also starts the exchange
+// in s.waiting, which is a request that the proxy handles itself.
 func (s *session) pump() {
 	for !s.closed {
 		s.releaseUnusedRoom()
@@ -193,7 +197,8 @@ func (s *session) pump() {
 		case len(s.pending) > 0 && s.unverified() && s.handleUnverified():
 			// The client has yet to log in at the proxy, and handleUnverified has dealt with its next frame.
 		case len(s.pending) > 0 && s.screened() && s.screen():
-			// Some user's password is changing, and screen has dealt with the next frame of this client's login.
+			// The proxy doesn't know yet whether this client's user is changing passwords, and s.screen has inspected the login's next
+			// frame to find out.
 		default:
 			s.afterPump()
 			return
@@ -211,7 +216,7 @@ func (s *session) mayStartExchange() bool {
 		// The client is slow to read, and a further response would add to what is buffered for it.
 		return false
 	case s.holdsTooMuch():
-		// Too many bytes of responses already wait for the other cluster to get their records (zero_loss).
+		// Too many bytes of responses are already held for zero_loss.
 		return false
 	}
 	return true
@@ -268,11 +273,12 @@ func (s *session) blocked() bool {
 		// The client has yet to log in at the proxy. Until then, only handleUnverified takes its frames (W14).
 		return true
 	case s.screened():
-		// Some user's password is changing, so the proxy may have to verify this login itself. Until the client has named its user, only
-		// screen takes the client's frames.
+		// The proxy must verify a login itself if its user is changing passwords, because the brokers know only one of the two passwords.
+		// Until this client has named its user, only s.screen may take the client's frames.
 		return true
 	case s.muted():
-		// A response has long been held for zero_loss. Each further write would be appended, and might time out and be sent again.
+		// A response has been held for zero_loss for longer than muteAfter. The broker would append further writes, but their responses
+		// would be held too. The producer might then time out and send those records again, which can duplicate them.
 		return true
 	case s.waitsForThrottle():
 		// The broker throttles this client, and reads nothing meanwhile. A switch would have to wait for a write that lay unread in the
@@ -295,8 +301,8 @@ func (s *session) afterPump() {
 
 	if s.clientEOF {
 		// The client has closed the connection. Its remaining requests are still passed on, because the client counts a Produce with acks=0
-		// as written. But the session gives up if that takes too long. A delayed request could undo what the client has since done on
-		// another connection (W21).
+		// as written. But they are dropped if they can't be delivered soon, because a late request can do harm. For example, an old
+		// OffsetCommit would overwrite offsets that the client has since committed on another connection (W21).
 		finished := noExchange && s.nothingToPassOn()
 		if finished || s.deliveryTimedOut() {
 			s.close(ReasonClientEOF, nil)
@@ -308,8 +314,8 @@ func (s *session) afterPump() {
 		// No request is open or half sent, so the session can end without losing a response.
 		switch {
 		case s.closeWhenIdle && (s.draining || len(s.pending) == 0):
-			// The connection was marked to close when idle, because of its age or to test a login. It is now idle, or takes no more
-			// requests.
+			// The connection was marked to close when idle. Either it is too old, or the client must reconnect so that its new login can be
+			// tested at the other cluster. The connection is now idle, or takes no more requests.
 			s.close(s.idleReason(), nil)
 			return
 		case s.swap != nil && s.swap.revoked != nil:
@@ -364,8 +370,8 @@ func (s *session) overHighWater(is *bool, c eventloop.Conn) bool {
 	}
 	highWater := s.p.budget.highWater(s.p.limits().ClientOutboundMax)
 	if s.own != nil && c == s.client {
-		// Nothing is buffered for Lockstep's own client. The bytes can wait in the broker's socket, from which they reach the client's
-		// buffer with a single copy.
+		// The client is Lockstep itself, so reading from the broker pauses as soon as any byte is buffered for the client. The response can
+		// wait in the broker's socket instead, which saves copying it through a buffer in the proxy.
 		highWater = 0
 	}
 	if *is {
@@ -382,8 +388,9 @@ func (s *session) updateReading() {
 		clientOn = len(s.pending) < prebufferBytes
 	} else {
 		if !clientOn {
-			// Reading normally pauses while bytes wait. But while a request waits for a switch, the front must see whether a heartbeat
-			// follows it. And a login that the proxy reads itself must arrive whole in s.pending.
+			// Reading from the client normally pauses while s.pending has unprocessed bytes. There are two exceptions. If a request waits
+			// for a switch, the front must notice a heartbeat behind it, to keep the member in its group. And a login that the proxy reads
+			// itself must arrive whole in s.pending.
 			readsAhead := s.frontState.waiting || s.unverified() || s.screened()
 			clientOn = readsAhead && len(s.pending) < prebufferBytes
 		}
@@ -393,8 +400,8 @@ func (s *session) updateReading() {
 	s.client.SetReading(clientOn)
 }
 
-// Room returns how many bytes the event loop may read from c now. It checks the high-water mark before each read, because that limit falls
-// when memory is short.
+// Room returns how many bytes the event loop may read from c now. It returns 0 if too many bytes are already buffered for the session's
+// other connection. Room checks that before each read, because the limit falls when memory is short.
 func (s *session) Room(c eventloop.Conn) int {
 	to := s.client
 	full := &s.clientFull
@@ -443,7 +450,8 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 	}
 }
 
-// mayConsumeAtOnce reports whether the bytes that have just come from the client can go on without waiting in pending.
+// mayConsumeAtOnce reports whether the bytes that have just come from the client can be processed now. Otherwise they must be queued in
+// s.pending.
 func (s *session) mayConsumeAtOnce() bool {
 	switch {
 	case len(s.pending) > 0:
@@ -578,7 +586,8 @@ func (s *session) close(reason CloseReason, err error) {
 		s.cancelCheck()
 	}
 	if reason.invitesRetry(err) && s.frontState.requests <= int64(s.countOpen(func(switched.RequestKind) bool { return true })) {
-		// The client has had no response except to ApiVersions. franz-go would take an orderly close for wrong settings.
+		// The client has had no response except to ApiVersions. After an orderly close, franz-go would conclude that its settings are
+		// wrong. So the connection ends in a way that makes the client retry.
 		s.inviteRetry()
 	}
 
@@ -599,7 +608,7 @@ func (s *session) close(reason CloseReason, err error) {
 	s.log.LogAttrs(context.Background(), level, "connection closed", attrs...)
 
 	if reason == ReasonMemory || reason == ReasonSlowConsumer {
-		s.client.Abort() // the purpose of this close is to free the buffered bytes
+		s.client.Abort() // The buffered bytes are discarded instead of sent, because this close is meant to free their memory.
 	} else {
 		s.client.Finish(s.p.limits().linger())
 	}

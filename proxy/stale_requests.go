@@ -8,30 +8,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// A process that has hung wakes up with old requests in its sockets. The clients have given those connections up, and have continued on
-// others. Passing the old requests on would do harm (W21):
+// If Lockstep hangs for a while, it wakes up with old requests in its sockets. The clients have given those connections up, and have
+// continued on others. Passing the old requests on would do harm (W21):
 //   - An EndTxn ends a later transaction.
 //   - An OffsetCommit sets a group's offsets back.
 //   - A transactional Produce makes the broker refuse all later batches of that producer.
 //
 // The same happens if the network link to a broker fails and comes back, because the kernel goes on sending after an orderly close.
 //
-// So no request leaves this machine later than staleAfter after its client has gone. An EndTxn is dropped at once. Its client repeats the
-// EndTxn elsewhere, and begins the next transaction within milliseconds. Without KIP-890, the broker can't distinguish the two
-// transactions.
+// So when a client has closed its connection, its requests have at most staleAfter to leave this machine, and are then dropped. An EndTxn
+// is dropped at once. Its client repeats the EndTxn elsewhere, and begins the next transaction within milliseconds. Without KIP-890, the
+// broker can't distinguish the two transactions.
 //
-// A site that can reach neither its clients nor the brokers doesn't learn that a client has gone. A delayed EndTxn could then end a later
-// transaction, and a delayed InitProducerId could fence its own producer. So these two requests are dropped if the link to the broker is
-// down, even if their client seems to be connected.
+// If an instance is cut off from the network, it doesn't notice that a client has closed its connection. A delayed EndTxn could then end a
+// later transaction. A delayed InitProducerId could raise the epoch, and so fence the producer that sent it. So these two requests are
+// dropped if the link to the broker is down, even if their client seems to be connected.
 
-// staleAfter is the age from which a request is dropped if its client has closed the connection. Younger requests are passed on, because a
-// client may send a last request and close at once, and a broker would handle that request.
+// staleAfter is how long a request may still be passed on if its client has closed the connection. The time counts from the connection's
+// last traffic. It is not zero, because a client may send a last request and close at once, and a broker would handle that request.
 const staleAfter = time.Second
 
 var errStale = errors.New("the client has given up on requests that had to wait, so they are not passed on")
 
-// linkTimeout is how long an EndTxn or an InitProducerId may wait for a failed network link to the broker. A load balancer takes about as
-// long to move the client to another instance.
+// linkTimeout is how long the proxy tries to deliver an EndTxn or an InitProducerId while the network link to the broker is down. After
+// about this time, a load balancer moves the client to another instance, where the client repeats the request. If the original arrived
+// after that, it could end a later transaction, or fence the producer.
 const linkTimeout = 2 * time.Second
 
 var errLinkDown = errors.New("the broker's machine doesn't acknowledge a transactional request, which must not arrive late, " +
@@ -45,15 +46,18 @@ type staleState struct {
 	// sentAcks0 is set by a Produce with acks=0. The session's requests then never become stale, because the client counts such records as
 	// written, and doesn't send them again.
 	sentAcks0 bool
-	// deliveryTimer is set while a timer waits for the end of the time that session.timeToDeliver has returned.
+	// deliveryTimer is set while a timer runs that will drop the undelivered requests of a client that has gone (deliveryTimedOut).
 	deliveryTimer bool
-	// endLinkWatch cancels the timer of watchLink. It may be nil.
+	// endLinkWatch cancels the timer that checks whether an EndTxn or an InitProducerId is stuck on its way to the broker (watchLink). It
+	// may be nil.
 	endLinkWatch func()
 }
 
-// stale reports whether the client's remaining requests must be dropped, because they are old and the client has closed the connection. It
-// checks the socket before each EndTxn, and otherwise at most once in staleAfter. So if the process has hung for longer than that, the
-// first request afterwards causes a check.
+// stale reports whether the client's remaining requests must be dropped. That is so if the client has closed the connection, and its last
+// byte arrived at least staleAfter ago. Such requests are left over if Lockstep has hung.
+//
+// stale checks the socket before each EndTxn, and otherwise at most once in staleAfter. That is often enough, because the first request
+// after a longer hang always causes a check.
 func (s *session) stale(key int16) bool {
 	st := &s.staleness
 	if key == protocol.KeyEndTxn && s.client.HungUp() {
@@ -87,8 +91,8 @@ func (s *session) timeToDeliver() (left time.Duration, bounded bool) {
 	return max(staleAfter-time.Since(s.lastActive), 0), true
 }
 
-// deliveryTimedOut reports whether the requests of a client that has gone have run out of time to reach the broker (timeToDeliver). If some
-// time is left, it starts a timer that makes the session check again.
+// deliveryTimedOut is called after the client has closed its connection. It reports whether the time for delivering the client's remaining
+// requests is up (timeToDeliver). If some time is left, it starts a timer that makes the session check again.
 func (s *session) deliveryTimedOut() bool {
 	left, bounded := s.timeToDeliver()
 	if st := &s.staleness; left > 0 && !st.deliveryTimer {

@@ -95,15 +95,17 @@ func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, err
 	return passed, nil
 }
 
-// writesUnderWay lists the connections of one event loop that have writes which the brokers may not have handled yet. [Proxy.Passed] has
-// counted the records of these writes, and waits until the list is empty. Only that event loop uses the list.
+// writesUnderWay lists the connections of one event loop whose writes the brokers may not have handled yet. A check before a switch
+// compares the number of produced records with the growth of the logs. The two can agree only after the brokers have appended the records,
+// so [Proxy.Passed] waits until this list is empty. Each list is used only on its own event loop.
 type writesUnderWay struct {
 	sessions map[*session]*awaitedWrites
 	orphans  bool // a broker may also still handle writes of a connection whose client has gone
 }
 
-// awaitedWrites is a position in one connection's sequence of requests and responses. [Proxy.Passed] has counted the records that the
-// client wrote before this position, and waits until the broker has handled them.
+// awaitedWrites marks the point in one connection's requests at which the proxy counted the produced records, for a check before a switch.
+// That check compares the count with the growth of the logs. So [Proxy.Passed] waits until the broker has handled all writes before this
+// point.
 type awaitedWrites struct {
 	requests  int64  // how many requests the session had begun when its writes were counted
 	queued    bool   // each of those requests is in session.inflight, or has had its response
@@ -120,7 +122,7 @@ func (l *loop) writesUnderWay(side epoch.Side) *writesUnderWay {
 	return w
 }
 
-// remaining returns the number of connections whose counted writes the brokers may still not have handled.
+// remaining removes from the list each connection whose listed writes the broker has handled. It returns how many connections are left.
 func (w *writesUnderWay) remaining(l *loop) int {
 	for s, awaited := range w.sessions {
 		switch {
@@ -159,17 +161,20 @@ func (s *session) writesHandled(w *awaitedWrites) bool {
 	return w.queued && s.inflight.popped >= w.responses
 }
 
-// allSent reports whether all requests up to the given number have been sent to the broker, counted from the start of the session. Each of
-// them must be in s.inflight or have had its response. The responses then show the caller when the broker has handled these requests.
+// allSent reports whether the session's first requests have all been sent to the broker. The argument says how many. If the result is true,
+// each of them is in s.inflight or has had its response. So the caller can learn from the responses when the broker has handled them.
 func (s *session) allSent(requests int64) bool {
 	if s.upstream == nil {
 		return false
 	}
-	if !s.req.midFrame() { // In the middle of a request, sendProbe would close the connection of a slow client.
+	if !s.req.midFrame() {
+		// sendProbe also closes a session whose client has paused in the middle of a request, which is not wanted here.
 		s.sendProbe()
 	}
 	later := s.requests - requests
-	if s.req.size > 0 { // The records of a request that is still being buffered have not been counted.
+	if s.req.size > 0 {
+		// The newest request is still being buffered. The caller doesn't wait for it, because its records are not in the counts of produced
+		// records yet.
 		later--
 	}
 	for _, x := range [...]*exchange{s.x, s.waiting} {
@@ -186,14 +191,14 @@ func (s *session) allSent(requests int64) bool {
 		// would show that the broker has handled the Produce.
 		return false
 	case exchanging:
-		// A request that the proxy handles itself may not have reached the broker. later is negative if such a request is one of those that
-		// the caller waits for.
+		// A request that the proxy handles itself may not have reached the broker. Such requests are the session's newest, and have been
+		// subtracted from the variable later. If that has made it negative, the caller is waiting for one of them.
 		return later >= 0
 	}
 	return true
 }
 
-// throughLastWrite counts the entries up to the last one whose response shows that the broker has handled a write.
+// throughLastWrite returns how many more responses must arrive until the broker has certainly handled all writes in the queue.
 func (f *inflightQueue) throughLastWrite() (n uint64) {
 	var seen uint64
 	for a := range f.all {

@@ -65,8 +65,8 @@ func (s *session) trackWrittenTopics(h requestHead) {
 	// A Produce with acks=0 has no entry in s.inflight, so it is checked separately.
 	brokerDone := s.inflight.len() == 0 && !s.inflight.newestIsAcks0
 	if brokerDone && s.x == nil && s.waiting == nil {
-		// The broker has handled all earlier requests, and the proxy is not handling one itself. If their topics were kept, a switch would
-		// needlessly read their end offsets again while clients wait.
+		// The broker has handled all earlier requests, and the proxy is not handling one itself. So the written topics can be forgotten.
+		// Otherwise a switch would needlessly read the end offsets of those topics a second time, while clients wait.
 		s.touched = ledger.Touched{Topics: s.touched.Topics[:0]}
 	}
 	switch kmsg.Key(h.key) {
@@ -77,8 +77,8 @@ func (s *session) trackWrittenTopics(h requestHead) {
 	}
 }
 
-// touchDeleteRecords marks the topics of a buffered DeleteRecords as written. It avoids marking all topics, because Kafka Streams sends
-// this request all the time.
+// touchDeleteRecords marks the topics of a buffered DeleteRecords as changed, so that a switch reads their offsets again. Other admin
+// requests simply mark all topics. That would be too costly for DeleteRecords, which Kafka Streams sends all the time.
 func (s *session) touchDeleteRecords(x *exchange) {
 	q := kmsg.NewPtrDeleteRecordsRequest()
 	s.touch(ledger.Touched{All: protocol.DecodeBody(x.hdr.Version, x.frame[x.hdr.HeaderLen:], q) != nil})

@@ -57,7 +57,8 @@ func (f *Front) root() *Front {
 	return f
 }
 
-// withWaves returns the mirror's front f and the fronts of its waves.
+// withWaves returns f together with the Front of each of its waves. A wave shares the mirror's listeners, but has its own Front so that it
+// can be switched by itself.
 func (f *Front) withWaves() []*Front {
 	return slices.AppendSeq([]*Front{f}, maps.Values(f.waveFronts()))
 }
@@ -72,8 +73,9 @@ func (f *Front) frontFor(c clients.Client) *Front {
 	return f
 }
 
-// assignSessions assigns each session of f's listeners to the front of its client's wave. A client without a wave gets f, the mirror's own
-// front. If the new front leads to another cluster, the session moves as after a switch.
+// assignSessions puts each of the mirror's client connections under the control of the right Front. Each wave has its own Front, although
+// all waves share the mirror's listeners. A client without a wave gets f, the mirror's Front. If the new Front leads to another cluster,
+// the connection moves as after a switch.
 func (f *Front) assignSessions() {
 	for _, l := range f.p.pool.loops {
 		l.Post(func() {
@@ -86,8 +88,8 @@ func (f *Front) assignSessions() {
 					continue
 				}
 				if s.route != nil && to.routing.Load().route == nil && s.front == f {
-					// The wave's front has not been opened yet, so it would stall a client that f is serving. The wave's front takes the
-					// session over at its first Open.
+					// The wave's front has no cluster yet, so it would stall a client that f is serving. The wave's front takes the session
+					// over later, when Front.Open gives it a cluster.
 					continue
 				}
 				s.setFront(to)
@@ -97,16 +99,16 @@ func (f *Front) assignSessions() {
 	}
 }
 
-// sharedRoute chooses the first route of a wave's front: the cluster and the request handler for the wave's clients. It returns the route
-// of the mirror's front if that is equivalent to the new route own, and otherwise returns own. A new route would make the wave's
-// connections move as in a switch.
+// sharedRoute chooses the route (the cluster and the request handler) with which a new wave begins. The argument is a route that was just
+// created for the wave. If the wave's clients already use an equivalent route of the mirror, sharedRoute returns that route instead. A
+// change of route would make their connections move as in a switch.
 func (f *Front) sharedRoute(own *route) *route {
 	r := f.parent.routing.Load().route
 	if r == nil {
 		// The mirror's front has never been open, so it has no route to share.
 		return own
 	}
-	// A plain route's handler has no state that belongs to one front, so it can serve the wave's clients too.
+	// If neither route's handler keeps state for one particular front, the mirror's route can serve the wave's clients too.
 	if r.plain && own.plain && r.cluster == own.cluster {
 		return r
 	}
@@ -133,8 +135,8 @@ func (s *session) setFront(f *Front) {
 	s.beginSampling()
 }
 
-// identify assigns the session to its front, by the client id in its first request. It returns false if more of that request's header must
-// arrive first.
+// identify finds the client's wave from the client id in its first request, and assigns the session to that wave's front. A client without
+// a wave stays with the listener's front. identify returns false if more of the request's header must arrive first.
 func (s *session) identify() bool {
 	f := s.listener.front
 	if f == nil || s.frontState.client != nil {

@@ -18,8 +18,8 @@ import (
 
 var _ guard.WaveExchange = (*exchange)(nil)
 
-// homes returns the table that says on which cluster each topic and group is in use. The table exists only while the mirrors and waves of
-// one source are not all on the same cluster. Otherwise homes returns nil.
+// homes returns the table that says on which cluster each topic and group is in use. The table exists only while a source's clients are
+// split between the two clusters, because only some of its mirrors or waves have been switched. Otherwise homes returns nil.
 func (s *session) homes() waves.Homes {
 	if r := s.rules(); r != nil {
 		return r.Homes
@@ -43,8 +43,8 @@ func (s *session) needsHomes(key int16, group string) bool {
 		// The group is in use on the other cluster, or is being moved.
 		return true
 	}
-	// If it isn't certain on which cluster the group is in use, package guard must query the source. That is unnecessary if this connection
-	// has already used the group on this cluster.
+	// If it isn't certain on which cluster the group is in use, package guard must find out by querying the source. If this connection has
+	// already been allowed to use the group on this cluster, no query is needed.
 	return !sure && !s.joined(group)
 }
 
@@ -89,8 +89,8 @@ func (x *exchange) RunOffLoop(work func(context.Context), then func()) {
 	}
 }
 
-// LogHomeRefusal implements [guard.WaveExchange]. It logs why a request for a topic or group of the other cluster was refused, because many
-// responses have no field for the reason.
+// LogHomeRefusal implements [guard.WaveExchange]. It logs that a request was refused, and why: its topic or group is in use on the other
+// cluster. The log is needed because many responses have no field for the reason.
 func (x *exchange) LogHomeRefusal(why string) {
 	s := x.s
 	level, skipped := s.route.topology.refusals.next(time.Now())
@@ -99,8 +99,10 @@ func (x *exchange) LogHomeRefusal(why string) {
 }
 
 // refuseOffsetsInFence returns a function that edits a ListOffsets response from the source. The function replaces the offsets with a
-// retriable error if a switch is making requests wait, or has already moved the front. Other mirrors' topics go on growing during the
-// switch. So the offsets could lie beyond the end offsets that the switch has stored (W31).
+// retriable error while a switch makes requests wait, or once the switch has changed the front's cluster.
+//
+// The client may read topics of another mirror, whose producers the switch doesn't pause. Those topics go on growing, so the offsets could
+// lie beyond what the switch copies to the destination (W31).
 func (s *session) refuseOffsetsInFence(version int16) moved.Edit {
 	return func(body []byte) ([]byte, error) {
 		if g := s.front.routing.Load(); g.level != levelShut && g.route == s.route {

@@ -27,13 +27,20 @@ func (p *Proxy) Uses() *waves.Table { return &p.uses }
 // settleState is one connection's progress during a call of [Front.Settle]. Before a wave's topics leave the source, that call waits until
 // the source has handled the writes that the front had already passed on.
 type settleState struct {
-	round  int64 // the newest call of Settle for which the session's open writes were marked
-	paused bool  // the client's next request waits until the open writes can be marked
+	// round is the number of the latest call of Settle that has flagged this session's writes in flight, in order to wait for their
+	// responses.
+	round int64
+	// paused makes the client's next request wait. Settle can flag the writes to wait for only after the current request has gone to the
+	// broker.
+	paused bool
 }
 
-// Settle waits for earlier writes to the topics and groups that the front's rules now refuse (SetRules). It covers each write that the
-// front had accepted before the call and that may touch one of them. It returns nil once the source has handled them all. Unlike Fence,
-// Settle delays a client only until the client's current request has been passed on.
+// Settle waits until the source has handled earlier writes to the topics and groups that are being switched. The caller has first made the
+// front refuse new writes to those topics and groups (SetRules). Settle covers each write that the front had accepted before the call,
+// unless the write certainly concerns other topics.
+//
+// Other requests go on meanwhile, unlike with [Front.Fence]. Settle delays a client only until the client's current request has been passed
+// on.
 func (f *Front) Settle(ctx context.Context) error {
 	if err := f.settleLock.Acquire(ctx); err != nil {
 		return err
@@ -65,8 +72,9 @@ func (f *Front) Settle(ctx context.Context) error {
 	}
 }
 
-// hasUnsettledWrites reports whether Settle must still wait for a write of this session. Only the writes count that the session had
-// accepted when this call of Settle first checked it. round identifies the call of Settle, and over says that the call has run out of time.
+// hasUnsettledWrites reports whether the source has yet to handle a write of this session that [Front.Settle] waits for. Settle ignores
+// writes that arrive after it has first checked the session. round identifies the call of Settle, and over is true if that call has run out
+// of time.
 func (s *session) hasUnsettledWrites(round int64, over bool) bool {
 	s.enter()
 	defer s.leave()
@@ -83,8 +91,8 @@ func (s *session) hasUnsettledWrites(round int64, over bool) bool {
 		sending := s.req.midFrame() || s.inflight.newestIsAcks0
 		r := &s.req
 		if noMovingTopic {
-			// The session has written to no topic that is leaving the source. If the rest of a half-read Produce names such a topic, the
-			// front's rules refuse it. So Settle waits only for a half-read request of another API.
+			// The session has so far written to no topic that is being switched to the destination. A half-read Produce may still name such
+			// a topic, but the front would refuse that write. So Settle need not wait for a half-read request if it is a Produce.
 			streamsOther := r.left > 0 && !r.isProduce
 			buffersOther := r.size > 0 && r.head.key != protocol.KeyProduce
 			sending = streamsOther || buffersOther
@@ -123,16 +131,18 @@ func (s *session) writesNoMovingTopic() bool {
 	r := s.rules()
 	w := &s.frontState.usage
 	if r == nil || w.missed {
-		// The front remembers a Produce's topics only while it has rules. It has no rules now, or had none when a Produce passed, so the
-		// session may have written any topic.
+		// The front remembers a Produce's topics only while SetRules has given it rules for moving topics. It has no such rules now, or had
+		// none when a Produce passed. So the session may have written to any topic.
 		return false
 	}
-	// facts has what the broker has authorised the client to do, and unconfirmed has the writes that the broker has not authorised yet.
+	// The client's writes are in two sets. w.facts has those that the broker has accepted, and w.unconfirmed has those that may still await
+	// their response.
 	return noMovingTopics(r, w.facts) && noMovingTopics(r, w.unconfirmed)
 }
 
-// noMovingTopics reports whether a client has written only to topics that stay on the source. facts lists the client's uses of topics and
-// groups. A session remembers at most sessionFacts uses, so a full set may be incomplete, and the result is then false.
+// noMovingTopics reports whether a client has written only to topics that stay on the source. The argument facts lists the topics and
+// groups that the client has used. That list is limited to sessionFacts entries. If it has reached the limit, topics may be missing from
+// it, so the result is false.
 func noMovingTopics(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 	if len(facts) >= sessionFacts {
 		return false
@@ -148,7 +158,8 @@ func noMovingTopics(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 			id = [16]byte([]byte(f.Name))
 		}
 		if _, _, closed := r.Topic(name, id); closed {
-			// The topic has moved to the destination or is moving, so a write that lands late on the source would be lost.
+			// The topic has moved to the destination, or is moving. If the source appended the client's write after the last records were
+			// copied, the write would be lost.
 			return false
 		}
 		if r.Homes != nil && r.Homes.Topic(name, id).Moving {
@@ -160,9 +171,9 @@ func noMovingTopics(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 	return true
 }
 
-// withholdsRecords reports whether the client must not get the records in a response. While a switch makes this front's requests wait,
-// other mirrors' topics go on growing. A long poll would take their consumer beyond the offsets that the switch copies, and the consumer
-// would be out of range on the destination (W31).
+// withholdsRecords reports whether a Fetch response must be emptied because of a switch. A client of this front may also read topics that
+// belong to another mirror of the same source. The switch doesn't pause the producers of those topics, so a long poll could return records
+// beyond the offsets that the switch copies. The consumer would then be out of range on the destination (W31).
 func (s *session) withholdsRecords(key int16) bool {
 	f := s.front
 	if f == nil || key != protocol.KeyFetch {
@@ -172,7 +183,7 @@ func (s *session) withholdsRecords(key int16) bool {
 	g := f.routing.Load()
 	switch {
 	case r == nil || !r.Siblings:
-		// The source has no other mirror, whose topics could go on growing.
+		// This front's mirror is the only mirror of the source. So the switch pauses the writes to all mirrored topics.
 		return false
 	case s.route.side != epoch.SideSource:
 		// The records come from the destination, so they are not ahead of the copy.

@@ -15,18 +15,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 )
 
-// A front with rules (SetRules) stores which topics and groups each client uses. The topics of every Produce are known, because package
-// guard reads them anyway. Of the other requests, only a sample is buffered and read. A sample is enough because a client repeats its
-// requests, and a request for another topic or group usually has another size.
+// If a source's clients can be switched in parts, each front has rules about the topics and groups that have moved (SetRules). Such a front
+// also stores which topics and groups each client uses.
+//
+// The topics of every Produce are known, because package guard reads them anyway. Of the other requests, the front reads only a sample: one
+// request of each API and size in each period. That is enough because a client repeats its requests, and a request for another topic or
+// group usually has another size.
 
-// usageState lists the topics, groups and transactional ids that the client of one connection has used. It also holds the state of the
-// sampling of requests that finds them. Lockstep uses the list to decide what must move together in a wave, and which writes a switch must
-// wait for.
+// usageState lists the topics, groups and transactional ids that the client of one connection has used. Lockstep uses the list to decide
+// what must move together in a wave, and which writes a switch must wait for. The list is built from a sample of the requests, so
+// usageState also remembers which requests were sampled lately.
 type usageState struct {
-	rules   *waves.Rules // the rules that applied when the client last sent a full Fetch, which lists all its topics
+	// rules is the set of refused topics and groups (SetRules) against which the client's fetch session was last checked. Only a full Fetch
+	// allows that check, because only it lists all the topics.
+	rules   *waves.Rules
 	facts   map[waves.Fact]struct{}
 	renewed time.Time
-	missed  bool // a Produce that passed while the front had no rules may still be open, and its topics may be missing from facts
+	// missed is set if a Produce passed while the front was not tracking topics, and the broker may not have handled it yet. Its topics may
+	// be missing from the field facts.
+	missed bool
 	// unconfirmed has the topics of writes that the broker has not authorised yet. They don't count as used by any wave, but a switch must
 	// wait for these writes.
 	unconfirmed map[waves.Fact]struct{}
@@ -39,8 +46,9 @@ type usageState struct {
 	sample []requestShape
 }
 
-// requestShape is the API key and the size of a request that was sampled. A later request with the same key and size is assumed to use the
-// same topics and groups, and is not sampled again in that period.
+// requestShape is the API key and the size of a request that the front has read, to learn which topics and groups the client uses. A later
+// request with the same key and size is assumed to use the same topics and groups. So the front reads only one such request in each
+// samplePeriod.
 type requestShape struct {
 	key  int16
 	size int32
@@ -49,8 +57,8 @@ type requestShape struct {
 const (
 	samplePeriod = 10 * time.Second
 	sampleSize   = 16 // the most requests of one API that are sampled in a period
-	// sessionFacts limits how many uses of topics and groups a session remembers. Further uses are stored in [Proxy.Uses] each time that
-	// they occur.
+	// sessionFacts limits how many topics and groups a session remembers as used by its client. A remembered one need not be stored in
+	// [Proxy.Uses] again at each request. Beyond the limit, the session stores a topic or group every time that it sees it.
 	sessionFacts = 1024
 )
 
@@ -76,8 +84,8 @@ func (s *session) ClosedRules() *waves.Rules {
 // ClosedRules implements [guard.Exchange].
 func (x *exchange) ClosedRules() *waves.Rules { return x.s.ClosedRules() }
 
-// configureGuard prepares the scanner p for reading a Produce. The scanner reports the request's topics to the session, and refuses topics
-// that are leaving or have left the source.
+// configureGuard prepares the scanner p for reading a Produce. The scanner reports the request's topics to the session. On the source, it
+// also refuses topics that have been switched to the destination, or are being switched.
 func (s *session) configureGuard(p *guard.ProduceScanner) {
 	p.Writer = s
 	p.Usage = nil
@@ -98,9 +106,11 @@ func (s *session) Tracked(kind waves.Kind, byID bool, name []byte) bool {
 	return s.writesToCopy(waves.Fact{Kind: kind, ByID: byID, Name: string(name)})
 }
 
-// recordIfAllowed returns a function to apply to the response. That function stores the request's uses of topics and groups (facts), but
-// only those that the broker has authorised. Otherwise anybody could delay a switch, or get a group refused on the source, just by naming
-// it in a request. recordIfAllowed returns nil if none of the uses is new.
+// recordIfAllowed returns a function to apply to the response. That function stores the topics and groups that the request uses (facts),
+// but only if the broker has authorised the use. recordIfAllowed returns nil if all of them are stored already.
+//
+// The stored uses determine what a switch waits for, and which groups move with a wave. Without the authorisation, anybody could delay a
+// switch, or get a group refused on the source, just by naming it in a request.
 func (s *session) recordIfAllowed(key, version int16, facts []waves.Fact) moved.Edit {
 	facts = slices.DeleteFunc(facts, func(f waves.Fact) bool {
 		_, known := s.frontState.usage.facts[f]
@@ -117,8 +127,9 @@ func (s *session) recordIfAllowed(key, version int16, facts []waves.Fact) moved.
 	}
 }
 
-// recordWrites is like recordIfAllowed, for a Produce. The topics of a Produce with acks=0 are stored at once, because no response will
-// come, and the producer must not be overlooked.
+// recordWrites stores the topics of a Produce in [Proxy.Uses]. It normally returns a function to apply to the response, which stores only
+// the topics that the broker has authorised. With acks=0, recordWrites stores the topics at once, because no response will come, and the
+// producer must not be overlooked.
 func (s *session) recordWrites(p *guard.ProduceScanner, version int16, hasResponse bool) moved.Edit {
 	w := &s.frontState.usage
 	if hasResponse {
@@ -150,8 +161,8 @@ func (s *session) recordFact(f waves.Fact) {
 	s.p.uses.Note(*s.frontState.client, f, s.lastActive)
 }
 
-// renewFacts refreshes the time of all the client's uses in [Proxy.Uses] while the client is active. This is needed because a consumer's
-// incremental Fetch never names an idle topic again.
+// renewFacts stores in [Proxy.Uses] that an active client is still using all the topics and groups that it has used on this connection. The
+// requests alone don't show that, because a consumer's incremental Fetch never names an idle topic again.
 func (s *session) renewFacts() {
 	if w := &s.frontState.usage; s.lastActive.Sub(w.renewed) >= waves.Renewal && s.rules() != nil {
 		w.renewed = s.lastActive
@@ -174,8 +185,8 @@ func (s *session) needsUsage(h requestHead) bool {
 	closed := s.route.side == epoch.SideSource && len(r.Topics)+len(r.Groups) > 0
 	switch {
 	case h.key == protocol.KeyFetch && w.rules != r:
-		// The front's rules have changed since the client's last full Fetch. So the fetch session may hold topics that the front has not
-		// checked.
+		// The set of topics that the front refuses (SetRules) has changed since the client's last full Fetch. So the fetch session may
+		// contain a topic that is now refused.
 		return true
 	case h.key == protocol.KeyShareFetch:
 		// The front must know all topics of a share session, so it reads each of the session's requests.
@@ -184,7 +195,8 @@ func (s *session) needsUsage(h requestHead) bool {
 		// The request may be about a topic or a group that is in use on the other cluster.
 		return true
 	case h.key != protocol.KeyFetch && h.key != protocol.KeyInitProducerID && !guard.IsMemberAPI(h.key):
-		// Such a request matters only if it may change a topic that is leaving or has left the source.
+		// The request is not a Fetch, an InitProducerId or a group member's request. So it matters only if it may change a topic that has
+		// been switched to the destination, or is being switched.
 		return closed && guard.ChangesTopics(h.key)
 	}
 	// While no topic or group is refused on the source, a sample of the requests is enough to learn what the client uses.
@@ -238,9 +250,9 @@ func (s *session) readUsage(x *exchange, h requestHead) {
 		return
 	}
 	group, transaction := guard.GroupAndTxnID(x.hdr, body)
-	// closed has the topics and groups that other mirrors or waves have moved off the source, or are moving. It is nil on the destination.
-	// Package guard must refuse a change to them, or to anything else that is in use on the other cluster. The broker would accept the
-	// change, and the change would be lost.
+	// Package guard must check the request if it may change a topic or group that is in use on the other cluster. Otherwise the broker
+	// would accept the change, and the change would be lost. On the source, the variable closed lists the topics and groups that other
+	// mirrors or waves have moved to the destination, or are moving. On the destination, it is nil, and only needsHomes applies.
 	mayTouchClosed := closed != nil && (guard.ChangesTopics(h.key) || closed.Groups[string(group)] != "")
 	if mayTouchClosed || s.needsHomes(h.key, string(group)) {
 		x.guarded = true
@@ -249,8 +261,9 @@ func (s *session) readUsage(x *exchange, h requestHead) {
 	x.responseEdit = s.recordIfAllowed(h.key, h.version, slices.DeleteFunc(facts, func(f waves.Fact) bool { return f.Name == "" }))
 }
 
-// readFetchUsage reads which topics a Fetch uses. If the fetch session may contain topics that were not checked against the rules r,
-// readFetchUsage ends that session. The client then sends a full Fetch, which lists all its topics.
+// readFetchUsage stores which topics a Fetch uses, and checks them against r, which lists the topics that have moved to the destination. An
+// incremental Fetch doesn't list all its topics. So if the fetch session may contain unchecked topics, or a topic has moved, readFetchUsage
+// ends the fetch session. The client then sends a full Fetch, which can be checked.
 func (s *session) readFetchUsage(x *exchange, body []byte, r *waves.Rules) {
 	var q protocol.FetchRequest
 	if q.Decode(x.hdr.Version, body) != nil {
@@ -279,8 +292,9 @@ func (s *session) readFetchUsage(x *exchange, body []byte, r *waves.Rules) {
 	x.responseEdit = s.recordIfAllowed(x.hdr.Key, x.hdr.Version, facts)
 }
 
-// readShareFetchUsage reads which topics a ShareFetch uses. It ends the share session only if the session's topics are unknown or one of
-// them has moved, because ending it makes the broker deliver its records again.
+// readShareFetchUsage stores which topics a ShareFetch uses, and checks whether one of them has moved to the destination. If so, or if the
+// topics of the share session are unknown, it ends the share session, so that the client lists all its topics again. It ends the session in
+// no other case, because the broker then delivers the session's unacknowledged records again.
 func (s *session) readShareFetchUsage(x *exchange, body []byte) {
 	q := kmsg.NewPtrShareFetchRequest()
 	w := &s.frontState.usage

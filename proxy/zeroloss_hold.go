@@ -13,8 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// With zero loss, a front shows a client an offset only when the other cluster has that offset too. Requests go on streaming, and only
-// their responses are held. Later responses queue behind a held response, and a connection that closes discards them all.
+// With zero_loss, a front shows a client an offset only when the other cluster has that offset too. Requests still go to the broker at
+// once, and only their responses are held. Later responses queue behind a held response. If the connection closes, the held and the queued
+// responses are discarded.
 
 // Protect turns on zero loss for the clients of the source or of the destination. g decides when their held responses are released. Protect
 // must be called before the first Open.
@@ -104,10 +105,12 @@ func (s *session) respond(h requestHead, q held.Request, pieces [][]byte) {
 		return
 	}
 
-	// A response passes if the other cluster has all its records. The exception is the response to an idempotent Produce (with q.Headers),
-	// which joins the queue if an earlier response is held. Its producer may time out and reuse the sequence numbers for new records. The
-	// broker would drop those as duplicates, and the client would get an acknowledgement for them. To prevent that, reportOverdue must find
-	// the batches in the queue (Z16).
+	// A response is sent at once if the other cluster has all its records. But the response to an idempotent Produce (with q.Headers) is
+	// added to s.held.list if an earlier response is held, because it has to wait too.
+	//
+	// During that wait, the producer may time out, and reuse the batch's sequence numbers for new records. The broker would drop the new
+	// records as duplicates, and yet acknowledge them. The front suppresses such a false acknowledgement only for batches that
+	// reportOverdue has found in s.held.list (Z16).
 	if a.Passes() && (len(q.Headers) == 0 || len(s.held.list) == 0) {
 		pieces = s.safeResponse(&a, pieces[0], body)
 		if pieces != nil {
@@ -177,8 +180,8 @@ func (s *session) holdsTooMuch() bool {
 }
 
 // muteAfter is how long a connection's later requests still go to the broker while a response is held. After that they wait, as they would
-// at a broker that has not responded yet. The limit is needed because each write that is appended during a hold may time out and be sent
-// again. The limit is not zero, because one request at a time would be slow between distant clusters.
+// at a broker that has not responded yet. Without the limit, the broker would append more and more writes whose producers time out and send
+// them again, which can duplicate records. The limit is not zero, because one request at a time would be slow between distant clusters.
 const muteAfter = 500 * time.Millisecond
 
 // muted reports whether the client's next request must wait for a held response.
@@ -186,21 +189,23 @@ func (s *session) muted() bool {
 	return len(s.held.list) > 0 && time.Since(s.held.list[0].arrivedAt) > muteAfter
 }
 
-// due returns the deadline of the first held response. As at a broker, a response's time begins when the response before it has been sent.
+// due returns the time until which the oldest held response may be held. As at a broker, its timeout begins only when the previous response
+// has been sent.
 func (q *heldResponses) due() time.Time {
 	a := q.list[0]
 	if a.due.IsZero() {
 		a.firstAt = time.Now()
 	}
-	// The time that a ListOffsets may be held shrinks when the log's end offsets become known, so its deadline is computed anew each time.
+	// The deadline of a ListOffsets is computed anew each time. Such a response is held longer while the front doesn't know how far the
+	// copy has got. Once that is known, the client can be given a lower offset instead of an error.
 	if a.due.IsZero() || a.Key == protocol.KeyListOffsets {
 		a.due = a.firstAt.Add(a.MaxWait())
 	}
 	return a.due
 }
 
-// hasTimeLeft reports whether the first held response is still before its deadline. The deadline of a Produce is extended once, if the
-// other cluster has just come back and copying is about to resume.
+// hasTimeLeft reports whether the connection's oldest held response may be held any longer. For a Produce, the deadline is extended once if
+// the other cluster has just become reachable again, because copying is about to resume.
 func (q *heldResponses) hasTimeLeft() bool {
 	a := q.list[0]
 	due := q.due()
@@ -211,22 +216,24 @@ func (q *heldResponses) hasTimeLeft() bool {
 	return a.due.After(time.Now())
 }
 
-// reportOverdue reports the batches of all held Produce responses to zero loss as overdue. Their producers may time out on them, and reuse
-// their sequence numbers.
+// reportOverdue marks the batches of all held Produce responses as overdue, which means that their producers may have timed out. Such a
+// producer may reuse a batch's sequence numbers for new records. The mark keeps the front from acknowledging those records, which the
+// broker drops as duplicates (Z16).
 func (q *heldResponses) reportOverdue() {
 	for _, a := range q.list {
 		a.MarkOverdue(a.body)
 	}
 }
 
-// scheduleRelease makes sure that a timer fires at two times for the first held response: when its producer may have timed out
-// (overdue.After), and at its deadline.
+// scheduleRelease sets the timer for the oldest held response. The timer fires after overdue.After, when a producer may have timed out, so
+// that the held batches are marked as overdue. It also fires at the response's deadline, so that the response is sent.
 func (s *session) scheduleRelease() {
 	q := &s.held
 	due := q.due()
 	if late := q.list[0].arrivedAt.Add(overdue.After); !late.After(time.Now()) {
-		// A producer may now take its appended batch for failed, and reuse the sequence numbers for new records. The broker would drop the
-		// new records as duplicates. So the batch is reported to zero loss, which then keeps the new records from being acknowledged (Z16).
+		// A producer may now assume that its batch has failed, although the broker has appended it. It may then reuse the sequence numbers
+		// for new records, which the broker would drop as duplicates. Marking the batch as overdue keeps the front from acknowledging those
+		// new records (Z16).
 		q.reportOverdue()
 	} else if late.Before(due) {
 		due = late

@@ -18,20 +18,22 @@ func (s *session) neededByZeroLoss(key int16) bool {
 		return s.route.policy != nil && s.route.policy.Stalled()
 	}
 	if key == protocol.KeyEndTxn {
-		// The transaction may have a batch whose response was held so long that the producer may have timed out. Zero loss tracks such
-		// batches, and must learn when their transaction ends (Z16).
+		// The front tracks overdue batches, whose responses were held so long that the producer may reuse their sequence numbers (Z16). If
+		// there are any, the front must see which transactions end. The broker could mistake the first batch of the next transaction for a
+		// duplicate of an overdue batch.
 		return s.mayHold(protocol.KeyProduce) && !s.route.policy.Overdue().Empty()
 	}
 	return held.NeedsRequestBody(key) && s.mayHold(key)
 }
 
-// holdRequest returns the parts of the exchange's request that zero loss needs to decide whether to hold the response.
+// holdRequest extracts the details of the client's request that decide whether and how long the response is held for zero_loss. One example
+// is the timeout of a Produce.
 func (x *exchange) holdRequest(since int64) held.Request {
 	q := held.Request{Since: since, OnWithheld: x.withheld}
 	switch key := x.hdr.Key; {
 	case x.s.route == nil || x.s.route.policy == nil:
 	case key == protocol.KeyProduce:
-		p, _ := x.produceHead() // The error is ignored, because the guard has already parsed the request.
+		p, _ := x.produceHead() // The error is ignored, because guardBuffered has already parsed this Produce.
 		q.Timeout = p.timeout
 		q.Headers = x.headers
 	case x.s.neededByZeroLoss(key):
@@ -59,7 +61,8 @@ func (s *session) beginHeaders(version int16, skip int) bool {
 	return true
 }
 
-// feedProduce passes each piece of a streaming Produce to zero loss and to the guard. It returns false if it has closed the session.
+// feedProduce inspects the next bytes of a Produce that is relayed without buffering. It collects the batch headers if zero_loss needs
+// them, and lets package guard check for forbidden topics. It returns false if it has closed the session.
 func (s *session) feedProduce(b []byte) bool {
 	if h := s.req.headers; h != nil {
 		h.Feed(b)
@@ -80,16 +83,18 @@ func (x *exchange) readHeaders() {
 	}
 }
 
-// reportTxnEnd arranges for the response to an EndTxn to be reported to zero loss. It does so only if the transaction may have a batch
-// whose response was held so long that the producer may have timed out.
+// reportTxnEnd makes a successful EndTxn mark its transaction's overdue batches as ended. A batch is overdue if zero_loss has held its
+// response so long that the producer may have timed out. The mark is needed because the broker could mistake the first batch of the next
+// transaction for a duplicate of such a batch.
 func (x *exchange) reportTxnEnd() {
 	if x.hdr.Key == protocol.KeyEndTxn && x.s.neededByZeroLoss(x.hdr.Key) {
 		x.responseEdit = x.responseEdit.Then(held.ObserveEndTxn(x.s.route.policy, x.hdr.Version, x.frame[x.hdr.HeaderLen:]))
 	}
 }
 
-// refuseStalled removes from a Produce the records of partitions whose copying stands still, before any handler sees the request. The
-// client gets an error for those partitions.
+// refuseStalled removes records from a Produce if zero_loss protects their partition, and the mirror has stopped making progress on it. The
+// responses would only time out, and the producer's retries would pile up in the log. The client gets an error for those partitions.
+// refuseStalled runs before any handler sees the request.
 func (x *exchange) refuseStalled() {
 	if !x.s.neededByZeroLoss(protocol.KeyProduce) {
 		return
@@ -114,8 +119,9 @@ type acks0Reports struct {
 	reported map[string]bool
 }
 
-// acks0Callback returns the function that the guard calls for each topic of a Produce with acks=0. It returns nil if zero loss doesn't need
-// these topics.
+// acks0Callback returns a function to call for each topic of a Produce with acks=0. The function reports the write, because zero_loss can't
+// protect a write that has no response to hold. The result is nil if zero_loss is off for this session, or the client is not identified
+// yet.
 func (s *session) acks0Callback() func(byID bool, topic []byte) {
 	if !s.mayHold(protocol.KeyProduce) || s.countedAs == nil {
 		return nil

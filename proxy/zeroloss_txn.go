@@ -18,8 +18,10 @@ import (
 
 // If zero_loss protects transactions, a failover reads their outcomes from the zero-loss journal, a topic on the other cluster. A
 // transaction's offsets and outcome are written to the journal before the client gets the response. The intent to end a transaction is
-// written before the coordinator gets the EndTxn (Z10). The journal is written only after the request handlers have run, so it gets the
-// producer id that the brokers use.
+// written before the coordinator gets the EndTxn (Z10).
+//
+// After a switch, the proxy may replace the producer id in a client's requests. The journal's entries are built after that replacement, so
+// they have the producer id that the brokers use.
 
 // txnRecorder returns the writer of the zero-loss journal if a request with this key must be written to the journal, and otherwise nil.
 func (s *session) txnRecorder(key int16) zeroloss.TxnRecorder {
@@ -36,22 +38,23 @@ const (
 	// sendLimit is how long after its arrival a request may still be sent to the broker. It is shorter than the default request timeout of
 	// every client library, so the client has not yet sent the request again.
 	sendLimit = 9 * time.Second
-	// journalLimit is how long a request may wait for the write to the zero-loss journal. It is longer than the clients' default timeouts,
-	// so clients time out before they get an error. They do the same at a coordinator whose follower lags. An earlier error would be worse,
-	// because kafkajs never repeats an EndTxn.
+	// journalLimit is how long a request may wait for its entry to be written to the zero-loss journal. The limit is longer than the
+	// clients' default timeouts, so a client normally times out before it gets an error. Clients also time out at a coordinator whose
+	// follower lags. A shorter limit would be worse, because kafkajs never repeats an EndTxn after an error.
 	journalLimit = time.Minute
-	// overtakenAfter is the age from which a request may be obsolete. By then, a client whose connection was reset may have repeated the
-	// request elsewhere, and begun its next transaction. The front may not have noticed the reset.
+	// overtakenAfter is how long after its arrival a request may be sent to the broker without another check that its transaction is still
+	// current. Within this time, a client whose connection was reset may repeat the request on a new connection, and begin its next
+	// transaction. The front may not have noticed the reset.
 	overtakenAfter = 100 * time.Millisecond
 )
 
-// journalledRequest is the state of one EndTxn or TxnOffsetCommit whose transaction zero loss protects. It sends the request to the broker,
-// and writes the result to the journal topic on the other cluster before the client gets the response.
+// journalledRequest is an EndTxn or a TxnOffsetCommit that the proxy is handling with zero_loss.transactions. The proxy sends the request
+// to the broker, and stores the result in the journal, a topic on the other cluster. Only then does the client get the response.
 type journalledRequest struct {
 	x           *exchange
 	version     int16
 	body        []byte
-	fromHandler bool // a handler has created the request, rather than the client
+	fromHandler bool // fromHandler is false for the client's own request, and true if the proxy has built or rewritten the request.
 	done        func(response []byte, err error)
 	due         time.Time // until when the request may be sent to the broker
 	arrivedAt   time.Time
@@ -95,13 +98,12 @@ func (x *exchange) forwardJournalled() {
 	})
 }
 
-// try makes one attempt to send the request. For an EndTxn, it first requests the transaction's partitions from the coordinator, and writes
-// the intent to end the transaction to the zero-loss journal. A client that may end a transaction also has the right to request its
-// partitions.
+// try makes one attempt to send the EndTxn or TxnOffsetCommit to the broker. For an EndTxn, it first writes the intent to end the
+// transaction to the journal, a topic on the other cluster. The intent lists the transaction's partitions, which try requests from the
+// coordinator. That request needs no extra ACL, because a client that may end a transaction may also describe it.
 func (r *journalledRequest) try() {
 	if r.end == nil {
-		// Only an EndTxn is announced in the journal beforehand. The offsets of a TxnOffsetCommit are written once the broker has accepted
-		// them.
+		// A TxnOffsetCommit goes to the broker first. Its offsets are written to the zero-loss journal once the broker has accepted them.
 		r.send()
 		return
 	}
@@ -126,8 +128,8 @@ func (r *journalledRequest) try() {
 	})
 }
 
-// ifOpen calls then with the transaction's partitions, if the transaction that the EndTxn was meant for is still open. Otherwise ifOpen
-// completes the request itself, by refusing it or by sending it to the broker.
+// ifOpen checks whether the transaction that the EndTxn was meant for is still open. If so, it passes the transaction's partitions to the
+// callback. Otherwise ifOpen completes the request itself, by refusing it or by sending it to the broker.
 func (r *journalledRequest) ifOpen(then func([]partkey.Key)) {
 	q := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{r.step.ID}}
 	if _, _, ok := r.x.UpstreamVersion(q.Key()); !ok {
@@ -167,8 +169,8 @@ func (r *journalledRequest) mayBeOvertaken() bool { return time.Since(r.arrivedA
 
 func (r *journalledRequest) late() bool { return time.Now().After(r.due) }
 
-// matchesTxn reports whether the EndTxn was meant for the open transaction that began at the given time. If so, it extends the time in
-// which the request may be sent.
+// matchesTxn reports whether the EndTxn was meant for the open transaction that began at the given time. If so, the EndTxn is still safe to
+// send to the broker, and matchesTxn renews its deadline, r.due.
 func (r *journalledRequest) matchesTxn(began int64) bool {
 	if r.txnStart == 0 && !r.late() {
 		r.txnStart = began
@@ -180,8 +182,9 @@ func (r *journalledRequest) matchesTxn(began int64) bool {
 	return true
 }
 
-// send sends the request to the broker, and writes the result to the journal. It refuses a request that is past its deadline, because
-// without KIP-890 the request could become part of the client's next transaction.
+// send sends the EndTxn or TxnOffsetCommit to the broker, and writes the result to the zero-loss journal on the other cluster. A request
+// that is past its deadline is refused instead. The client may have begun its next transaction by then, and without KIP-890 the broker
+// would apply the request to that transaction.
 func (r *journalledRequest) send() {
 	if r.late() {
 		r.refuse(kerr.CoordinatorNotAvailable.Code)
@@ -209,8 +212,8 @@ func (r *journalledRequest) send() {
 	})
 }
 
-// addAccepted adds what the broker's response has accepted to step, an entry for the zero-loss journal: the transaction's outcome, or the
-// committed offsets.
+// addAccepted reads from the broker's response how the transaction has ended, or which offsets were committed. It stores the result in
+// step, which will be written to the zero-loss journal on the other cluster.
 func (r *journalledRequest) addAccepted(step *zeroloss.TxnStep, response []byte) error {
 	a := kmsg.ResponseForKey(r.x.hdr.Key)
 	if err := protocol.DecodeBody(r.version, response, a); err != nil {
@@ -229,7 +232,8 @@ func (r *journalledRequest) addAccepted(step *zeroloss.TxnStep, response []byte)
 	return nil
 }
 
-// acceptedOffsets returns the request's last offset for each partition that the response does not refuse.
+// acceptedOffsets returns the offsets of a TxnOffsetCommit, except for the partitions that the response refuses. If the request lists a
+// partition more than once, only its last offset is returned.
 func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (offsets []zeroloss.GroupOffset) {
 	type topicPartition struct {
 		topic     string
@@ -257,8 +261,9 @@ func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResp
 	return offsets
 }
 
-// writeStep writes step to the zero-loss journal. Once the journal has the step or the hold is lifted, writeStep calls the function then on
-// the event loop. If neither happens, writeStep tries the request again while there is time.
+// writeStep writes one entry about the transaction to the zero-loss journal, a topic on the other cluster. Once the entry is stored or the
+// hold is lifted, the callback runs on the event loop. If neither happens and time is left, writeStep starts again with the client's EndTxn
+// or TxnOffsetCommit (see try).
 func (r *journalledRequest) writeStep(step zeroloss.TxnStep, then func()) {
 	x, d := r.x, r.x.txnRecorder
 	started := x.s.p.background(func(ctx context.Context) {
@@ -275,7 +280,8 @@ func (r *journalledRequest) writeStep(step zeroloss.TxnStep, then func()) {
 			// The journal has not accepted the step, and there is still time to send the request to the broker again.
 			x.Post(r.try)
 		default:
-			// The time is up. The client gets the error that a coordinator returns when its follower lags.
+			// The time is up. The client gets COORDINATOR_NOT_AVAILABLE, as it would from a coordinator that can't replicate its own log in
+			// time.
 			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) })
 		}
 	})

@@ -28,8 +28,8 @@ func ReadAdmin(path string) (_ Admin, ok bool) {
 	if err == nil {
 		err = decode(f, &c)
 	}
-	// named reports whether the block sets anything, if only the default address. If it doesn't, the lines below the key admin have
-	// probably lost their indentation.
+	// named is true if anything is set below the key admin. Writing out the default address counts too. If nothing is set, the lines below
+	// the key have probably lost their indentation.
 	named := c.Admin != Default().Admin || strings.Contains(blocks[0], c.Admin.Address)
 	return c.Admin, err == nil && named
 }

@@ -92,7 +92,9 @@ func (c *Config) MirroringInto(i int) *Config {
 	for j := range out.Mirrors {
 		m := &out.Mirrors[j]
 		m.Source = from.source()
-		if i == 0 { // The settings below apply only to mirroring into the second cluster, so they are reset.
+		if i == 0 {
+			// Cluster 0 is the cluster on which the clients began, so this is the mirror for the way back. The settings below apply only to
+			// the original direction, so they are reset.
 			def := DefaultMirror()
 			m.ReplicationFactor = 0
 			m.SameOffsets = def.SameOffsets
@@ -204,9 +206,9 @@ func (c *Config) checkClusters(bad reportFunc) bool {
 	return valid
 }
 
-// checkReadOnly is called if the first cluster is read_only, and so has no ledger. It reports each key that needs a ledger on both
-// clusters, and returns false if there is such a key. The caller then skips the later checks, which would give advice on completing a key
-// that can't be used.
+// checkReadOnly validates a configuration whose first cluster is read_only, and so has no ledger. It reports each setting that needs a
+// ledger on both clusters, and returns false if there is one. The caller then skips the remaining checks. They would tell the user how to
+// correct a setting that has to be removed anyway.
 func (c *Config) checkReadOnly(report reportFunc) (valid bool) {
 	valid, first := true, c.Clusters[0]
 	bad := func(key, text string) {

@@ -19,10 +19,11 @@ type Config struct {
 	Limits      Limits      `yaml:"limits" doc:"Bounds on memory, connections and time."`
 	Log         Log         `yaml:"log" doc:"Logging, to standard error."`
 
-	// soleCluster is the only entry of the key clusters, if one cluster remains after a migration. It is set only if the cluster swaps
-	// logins or a listener has the key "at".
+	// soleCluster is the one cluster that remains after a migration. It is set only if clients' connections depend on it: the cluster has
+	// client_logins: swap, or a listener has settings for a named cluster (Listener.At).
 	//
-	// soleCluster and oneWayNames are needed because Load leaves the field Clusters empty unless Lockstep can mirror in both directions.
+	// Load empties the field Clusters unless Lockstep can mirror in both directions. soleCluster and oneWayNames keep the parts of Clusters
+	// that are still needed.
 	soleCluster Cluster
 	oneWayNames [2]string // the names of the two clusters, if the first cluster is read_only
 }

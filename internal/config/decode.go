@@ -230,8 +230,8 @@ func (d *decoder) decodeMapping(e entry, v reflect.Value) error {
 	return nil
 }
 
-// decodeField decodes one key into its field of the struct v. The map set contains the fields that are already decoded, possibly under
-// another name from the tag "also".
+// decodeField decodes one YAML key into its field of the struct v. A field can have several key names, which its tag "also" lists. The
+// argument set holds the fields that are already decoded, so that two names with different values can be reported as an error.
 func (d *decoder) decodeField(e entry, v reflect.Value, set map[string]bool) error {
 	f, ok := fieldFor(v.Type(), e.key)
 	if !ok {

@@ -13,9 +13,10 @@ type SameOffsets struct {
 // CopyIsUnused reports whether a mirror's copy is only waiting for the switch of a migration. If so, Lockstep may empty the copy. All of
 // these conditions must be met:
 //   - All listeners are fronts of the mirror, so no client reads the copy before the switch.
-//   - same_offsets is enabled. Elsewhere, Lockstep's output treats this condition alone as the sign of a migration.
+//   - same_offsets is enabled, which is the usual sign of a migration.
 //   - zero_loss protects no topic.
-//   - No cluster is named "standby". That name is the only trace that `init --standby` leaves in a file.
+//   - No cluster is named "standby". `init --standby` gives a cluster that name, and nothing else in the file shows that the copy is for
+//     disaster recovery.
 func (c *Config) CopyIsUnused(m *Mirror) bool {
 	served := slices.ContainsFunc(c.Listeners, func(l Listener) bool { return l.FrontMirror != m.MirrorName() })
 	names := c.ClusterNames()

@@ -171,8 +171,9 @@ func (l *Listener) checkConflicts(o *Listener, key, other string, bad reportFunc
 	a := l.portsForClients()
 	b := o.portsForClients()
 	sameHost := strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost)
-	// Both listeners may advertise the same port for different brokers in two cases. Their port ranges may begin at different ports, which
-	// shifts the broker ids. Or they may differ in FrontMirror, and so pass clients to different clusters.
+	// If the two listeners advertise overlapping ports, one port could stand for two different brokers, which is an error. A broker's port
+	// is the range's first port plus the broker's id. So the error occurs if the ranges begin at different ports. It also occurs if the
+	// listeners differ in FrontMirror, and so can lead to different clusters.
 	otherBrokers := a.First != b.First || l.FrontMirror != o.FrontMirror
 	if sameHost && otherBrokers && a.overlaps(b) {
 		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only",

@@ -20,17 +20,20 @@ const (
 
 func (c *ClientLogins) parse(t string) error { return parseEnum(t, c, LoginsPass, LoginsSwap) }
 
-// BrokerListener is an entry of the key "at" in one of Lockstep's listeners. It selects the listener of a cluster's brokers to which
-// Lockstep passes the clients. It gives the port of the brokers' listener, whether that listener uses TLS, and who verifies the logins.
+// BrokerListener says how Lockstep connects to a cluster's brokers on behalf of clients, if the brokers have several listeners. It gives
+// the brokers' port, whether that port uses TLS, and who verifies the logins. In the configuration file, it is an entry of listeners[].at,
+// under the cluster's name.
 type BrokerListener struct {
 	Port         int          `yaml:"port" doc:"Its port, on the host of each broker and bootstrap address. Default: that of the listener which Lockstep itself uses."`
 	Plaintext    bool         `yaml:"plaintext" doc:"It has no TLS, although the cluster's tls is enabled."`
 	ClientLogins ClientLogins `yaml:"client_logins" doc:"pass: these clients log in there themselves, although the cluster has swap."`
 }
 
-// LoginClusters returns the settings of the first and the second cluster, for handling clients' logins. If only one cluster remains after a
-// migration, it is returned as the second. Both entries are filled in if Lockstep can mirror in both directions. Otherwise both are empty,
-// unless logins are swapped or a listener has the key "at".
+// LoginClusters returns the settings of the first and the second cluster, for handling clients' logins.
+//   - If Lockstep can mirror in both directions, both entries are set.
+//   - If only one cluster remains after a migration, it is the second entry. This applies only if that cluster swaps logins, or if a
+//     listener has settings for a named cluster (Listener.At).
+//   - In all other cases, both entries are empty.
 func (c *Config) LoginClusters() [2]Cluster {
 	if c.TwoWay() {
 		return [2]Cluster(c.Clusters)
@@ -43,9 +46,11 @@ func (l *Listener) Swaps(at Cluster) bool {
 	return cmp.Or(l.At[at.Name].ClientLogins, at.ClientLogins) == LoginsSwap
 }
 
-// loginClusterIndex returns the index of the named cluster in [Config.LoginClusters], or -1. It reports an unknown name as a mistake,
-// except when only one cluster remains after a migration. This exception spares operators from removing the old cluster's name from every
-// entry of the users file.
+// loginClusterIndex returns the index of the named cluster in [Config.LoginClusters]. For an unknown name, it returns -1 and reports a
+// mistake.
+//
+// If only one cluster remains after a migration (c.soleCluster is set), an unknown name still gives -1, but is no mistake. So operators
+// needn't remove the old cluster's name from every entry of the users file.
 func (c *Config) loginClusterIndex(name, key string, bad reportFunc) int {
 	i, err := c.ClusterIndex(name)
 	switch {

@@ -56,7 +56,8 @@ func (l *Listener) Issuer(own *tlsconf.OwnNames) (*tlsconf.Issuer, error) {
 	return tlsconf.NewIssuer("client_identity of "+l.Address, o)
 }
 
-// AddOwnNames adds the user names and certificate subjects with which Lockstep logs in at all clusters to the set own.
+// AddOwnNames collects Lockstep's own user names and certificate subjects, for every configured cluster. It stores them in the argument
+// own.
 func (c *Config) AddOwnNames(own *tlsconf.OwnNames) error {
 	for i := range c.Mirrors {
 		if err := AddOwnLogin(own, c.Mirrors[i].Source.TLS, c.Mirrors[i].Source.SASL); err != nil {
@@ -66,7 +67,8 @@ func (c *Config) AddOwnNames(own *tlsconf.OwnNames) error {
 	return AddOwnLogin(own, c.Destination.TLS, c.Destination.SASL)
 }
 
-// AddOwnLogin adds the user names and the certificate subject with which Lockstep logs in at one cluster to the set own.
+// AddOwnLogin collects the user names and the certificate subject that Lockstep itself uses with one cluster. It stores them in the
+// argument own.
 func AddOwnLogin(own *tlsconf.OwnNames, t TLS, s SASL) error {
 	own.AddUser(s.Username)
 	own.AddUser(s.ShortName())

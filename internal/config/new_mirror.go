@@ -11,5 +11,6 @@ func NewMirror() Mirror {
 	return m
 }
 
-// SystemACLs returns the entry of acls.exclude that matches the system topics which [NewMirror] excludes.
+// SystemACLs returns an expression for acls.exclude that matches the ACLs of system topics. [NewMirror] excludes the same topics from
+// mirroring.
 func SystemACLs() string { return "topic:" + systopic.Expression() }

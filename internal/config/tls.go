@@ -12,7 +12,10 @@ import (
 func (t TLS) Client(what string) (*tlsconf.Client, error) { return t.client(what, nil) }
 
 // ForClients loads the TLS settings for the connections that Lockstep opens to brokers on behalf of a listener's clients. These connections
-// present the listener's broker_certificate, if there is one. They never present a certificate with the same subject as Lockstep's own.
+// present the listener's broker_certificate, if there is one.
+//
+// The argument own has the certificate with which Lockstep itself logs in. A broker_certificate with the same subject is rejected, because
+// it would give the clients Lockstep's rights.
 func (t TLS) ForClients(what string, c BrokerCertificate, own *tlsconf.Client) (*tlsconf.Client, error) {
 	return t.WithCertificate(c).client(what, own)
 }

@@ -26,8 +26,8 @@ type ACLDiff struct {
 	// NotCopied lists the source's ACLs that are not copied because the users file doesn't map their principal to a name on the
 	// destination.
 	NotCopied []string `json:"not_copied,omitempty"`
-	// Gains lists the ACLs that would give users more rights on the destination than on the source. Each is an ALLOW rule of the
-	// destination, or a DENY rule of the source.
+	// Gains lists the ACLs through which users would have more rights on the destination than on the source. Each is an ALLOW rule that
+	// only the destination has, or a DENY rule of the source that has no effect on the destination.
 	Gains    []string          `json:"gains,omitempty"`
 	Problems []problem.Problem `json:"problems,omitempty"` // the problems that result from NotCopied and Gains
 }

@@ -135,8 +135,9 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 		}
 	}
 
-	// A poll normally stores no commands, but it does for deleted topics. A topic's deletion may have been detected since the first
-	// request, and that removes the topic's commands from the ledger.
+	// Fail back the selected topics that were deleted on the destination. This is done even if the request only waits for an earlier
+	// request (Request.Poll). The reason is that Lockstep may have detected a deletion in the meantime, and then removed the earlier
+	// request's commands for that topic from the ledger.
 	if err := s.failBackRetired(ctx, r); err != nil {
 		return nil, err
 	}
@@ -146,9 +147,9 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	return s.awaitOutcomes(ctx, r, found, seqs), nil
 }
 
-// unregisteredLookup returns a function that lists the partitions of a destination topic that is not in the ledger. `failback
-// --discard-local` needs the list to let a configured mirror take such a topic over. If the request is no failback, unregisteredLookup
-// returns nil.
+// unregisteredLookup returns a function that looks up a topic's partitions on the destination's brokers, for topics that the ledger doesn't
+// contain. `failback --discard-local` needs these partitions to turn an existing, ordinary topic into a copy of the source's topic. For any
+// request other than a failback, unregisteredLookup returns nil.
 func (s *Service) unregisteredLookup(ctx context.Context, r Request) func(string) ([]*ledger.Partition, error) {
 	twoSites := s.o.FailedOverTopics != nil
 	switch {
@@ -203,13 +204,13 @@ func hasBegun(v Verb, p *ledger.Partition) bool {
 	return v == Recover || p.Record.Desired == goalStates[v]
 }
 
-// withoutAlreadyMirroring narrows the selection of a failback or a resume. It removes a partition that is already being mirrored in two
-// cases:
+// withoutAlreadyMirroring narrows the selection of a failback or a resume, so that partitions that are already being mirrored don't cause a
+// refusal. It leaves such a partition out in two cases:
 //
 //   - Other partitions of the same topic are not being mirrored. This happens if the partition was added to the topic after the failover or
 //     pause.
-//   - The request is a failback that names no topics. Whole topics may then be removed, such as a topic that was created on the other
-//     cluster during an outage. Paused partitions are removed too, so they stay paused.
+//   - The request is a failback that names no topics. It may then skip a whole topic, such as one that was created on the other cluster
+//     during an outage. It also skips paused partitions, which stay paused.
 //
 // If no partition would remain, the selection is returned unchanged.
 func (r Request) withoutAlreadyMirroring(found []*ledger.Partition) []*ledger.Partition {
@@ -220,8 +221,9 @@ func (r Request) withoutAlreadyMirroring(found []*ledger.Partition) []*ledger.Pa
 	mirrorsAlready := func(p *ledger.Partition) bool {
 		st := stateOf(p)
 		if r.continues(p) {
-			// The request repeats an action that has already begun on this partition, or lets the partition's log alignment continue with
-			// --discard-local. The partition stays selected in any state, so that the request waits for it and reports its outcome.
+			// The request continues earlier work on this partition. Either it repeats the same action, or it adds the --discard-local
+			// without which a failback can't truncate the log. Keep the partition selected in any state, so that the request waits for it
+			// and reports its outcome.
 			return false
 		}
 		switch st {
@@ -245,9 +247,12 @@ func (r Request) withoutAlreadyMirroring(found []*ledger.Partition) []*ledger.Pa
 	return rest
 }
 
-// checkAllowed refuses the request if a selected partition is in the wrong state for the requested action, and has not already begun that
-// action. FAILED and unreadable partitions are an exception, because they don't indicate that the operator has selected the wrong topics.
-// They cause a refusal only if no other partition is selected.
+// checkAllowed refuses the request if a selected partition's state doesn't allow the action, which suggests that the operator has selected
+// the wrong topics. There are two exceptions:
+//
+//   - A partition on which the same action has already begun may be in any state.
+//   - A partition that is FAILED, or whose ledger entry is unreadable, doesn't suggest a wrong selection. Such partitions cause a refusal
+//     only if no other partition is selected.
 func (s *Service) checkAllowed(r Request, found []*ledger.Partition) error {
 	if err := s.checkSwitchAllows(r, found); err != nil {
 		return err
@@ -313,8 +318,8 @@ func (r Request) needsCommand(p *ledger.Partition) bool {
 	}
 
 	if p.Pending() && r.Verb == Recover && c.Desired != "" {
-		// A partition has only one command at a time. A recover's command would overwrite the pending command, whose requested state would
-		// then be lost.
+		// The request is `lockstep recover`, and the ledger still has an unhandled command that requests a state. A partition has only one
+		// command at a time, so storing another would lose that request.
 		return false
 	}
 	if p.Pending() {
@@ -358,9 +363,9 @@ func (s *Service) writeCommands(ctx context.Context, r Request, found []*ledger.
 			CatchUp: r.Verb == Failover && !r.Now, By: r.origin(), At: now.UTC(),
 		}
 		if s.o.View.WritesBlocked(p) && p.Mark() > 0 {
-			// A switch keeps the partition read-only, because its clients write to the other cluster. The partition stays read-only only
-			// while its newest command has the switch's sequence number, so the new command gets that number too. Otherwise the partition
-			// would accept writes while the command is pending, and also if the command is refused.
+			// A switch has made the partition read-only, because its clients write to the other cluster. The partition stays read-only only
+			// while its newest command refers to that switch, in the field By.Mark. So copy the reference into the new command. Otherwise
+			// the partition would accept writes while the command is pending, and also if the command is refused.
 			c.By.Mark = p.Mark()
 		}
 		// The instance that mirrors the partition ignores a command unless its sequence number is higher than that of the last handled
@@ -426,9 +431,9 @@ func (s *Service) awaitOutcomes(ctx context.Context, r Request, found []*ledger.
 			if _, checked := orphans[p.Topic]; !checked {
 				orphans[p.Topic] = s.orphanRefusal(r, p.Topic)
 			}
-			// If the source has deleted the topic, all its partitions get the same explanation. This includes partitions whose command was
-			// already refused in other words. Two explanations would look like two problems, and the operator would try a second remedy
-			// that fails after the first.
+			// If the source has deleted the topic, report that as the reason for all its unfinished partitions. This replaces any other
+			// reason for which a partition's command was refused. Two reasons would look like two problems, and the operator would try two
+			// remedies, of which the second would fail.
 			if why := orphans[p.Topic]; why != "" && o != OutcomeDone {
 				o, text = OutcomeFailed, why
 			}
@@ -454,8 +459,10 @@ func (s *Service) awaitOutcomes(ctx context.Context, r Request, found []*ledger.
 	}
 }
 
-// outcome returns whether the action v is done, waiting or has failed for a partition, and a text that explains why. seq is the sequence
-// number of the command that the request has stored for the partition, or 0 if it has stored none.
+// outcome returns the status of an operator's action v on one partition: done, waiting or failed. It also returns an explanation.
+//
+// An action is stored in the ledger as one numbered command for each partition. seq is that number, or 0 if the current request has stored
+// no command for this partition.
 func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	if p.Record == nil {
 		if p.Err != nil {
@@ -465,8 +472,8 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	}
 	r := p.Record
 	if p.Command != nil && p.Command.By.Verb == string(v) {
-		// A poll or a repeated request has stored no command itself. It waits for the command that an earlier request has stored for the
-		// same action.
+		// An earlier request may have stored the command for this action, and the current request may only be waiting for the result. So
+		// use the stored command's sequence number.
 		seq = max(seq, p.Command.Seq)
 	}
 
@@ -510,14 +517,16 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	return OutcomeWaiting, ""
 }
 
-// supersedes reports whether a partition's newest command c has replaced the command for the action v. The caller then reports v as failed,
-// instead of waiting for a state that will never be reached. r is the partition's state in the ledger. seq is the sequence number of v's
-// own command, or 0 if unknown.
+// supersedes reports whether the operator's action v, such as a pause, was overridden by a later action. The caller then reports v as
+// failed, instead of waiting for a state that will never be reached.
+//
+// Each action is stored in the ledger as a numbered command. c is the partition's newest command, and seq is the number of v's command, or
+// 0 if unknown. r is the partition's state in the ledger.
 func supersedes(c *ledger.Command, r *ledger.PartitionState, v Verb, seq int64) bool {
 	switch {
 	case c.Seq <= r.CommandSeq && r.Desired == goalStates[v] && r.State == goalStates[v]:
-		// c has been handled, but the partition is still in the state that v leads to. So c has replaced nothing, for example because it
-		// was refused.
+		// The newest command has been handled, and yet the partition is in the state that the caller's action requested. So that command
+		// has overridden nothing. It may have been refused, for example.
 		return false
 	case c.By.Verb == string(v):
 		// An action doesn't supersede itself, because repeating the action continues its first run.
@@ -563,7 +572,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 			"%s first", problem.Run("failover --mirror", r.Mirror, "--all"))
 	}
 
-	for _, p := range s.o.View.All() { // The mirror's waves are deleted with it, so their partitions are checked too.
+	for _, p := range s.o.View.All() { // The mirror's waves are deleted with it, so their partitions must be STOPPED too.
 		wave := mirrorOf(p)
 		if wave == r.Mirror || wavenote.MirrorOf(s.o.View, wave) != r.Mirror || ledger.IsDrillTopic(p.Topic) {
 			continue
@@ -592,7 +601,8 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 	return res, nil
 }
 
-// undeleteMirrors undoes the deletion of each mirror that has a partition in a failback request.
+// undeleteMirrors lets a failback resume a mirror that an operator has deleted. If a selected partition belongs to such a mirror, it clears
+// the mirror's Deleted flag in the ledger. It does nothing for other requests.
 func (s *Service) undeleteMirrors(ctx context.Context, r Request, found []*ledger.Partition) error {
 	if r.Verb != Failback {
 		return nil

@@ -14,8 +14,9 @@ func isBroken(p *ledger.Partition) bool {
 	return st == stateUnreadable || st == epoch.StateFailed
 }
 
-// withoutBroken returns found without the broken partitions that must not get a command. A FAILED partition stays in the list only if the
-// request is a retry. A failover doesn't use this function, and stores commands for broken partitions too.
+// withoutBroken filters out the partitions for which the request must store no command in the ledger. These are the partitions with an
+// unreadable ledger entry, and the FAILED partitions unless the request retries them. A failover doesn't use this filter, and stores
+// commands for all partitions.
 func (r Request) withoutBroken(found []*ledger.Partition) []*ledger.Partition {
 	return slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool {
 		if p.Err != nil {
@@ -31,8 +32,8 @@ func (r Request) withoutBroken(found []*ledger.Partition) []*ledger.Partition {
 // refuse the request. There are two cases:
 //
 //   - The partition's newest command is for the same action as the request.
-//   - The request is a failback of named topics with --discard-local, and the log alignment needs that flag to truncate records that only
-//     the destination has.
+//   - The partition's log alignment has begun, but may need to truncate records that only the destination has. The request permits that,
+//     because it is a failback with --discard-local that names its topics.
 func (r Request) continues(p *ledger.Partition) bool {
 	if hasBegun(r.Verb, p) {
 		return true

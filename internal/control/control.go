@@ -1,6 +1,6 @@
 // Package control lets an operator select, describe and change mirrored partitions, through any instance. An operator's action, called a
 // verb, is stored in the ledger as one [ledger.Command] for each partition. The instance that mirrors the partition carries the command
-// out, and the ledger shows when it is done. Repeating a verb continues its first run.
+// out, and the ledger shows when it is done. It is safe to repeat a request: an action that is under way goes on, and doesn't begin again.
 package control
 
 import (
@@ -19,15 +19,15 @@ type Options struct {
 	ID     string // this instance's id
 	// Mirrors lists the mirrors that this instance's configuration declares.
 	Mirrors []Mirror
-	// RunsMirrors is true if this instance runs the mirrors in Mirrors. A failover then searches their sources for new topics, even if this
-	// instance is not registered in the ledger yet.
+	// RunsMirrors is true if this instance runs the mirrors in Mirrors. A failover checks a mirror's source for new topics only if some
+	// instance runs that mirror. The ledger normally shows which instances do, but this instance may not be registered there yet.
 	RunsMirrors bool
 	// UncleanElections reports whether a topic is mirrored with support for unclean leader elections. By default, no topic is.
 	UncleanElections func(mirror, topic string) bool
 	// MaxBytesPerSecond returns a mirror's configured rate limit. By default, there is no limit.
 	MaxBytesPerSecond func(mirror string) int64
-	// HighWatermarks returns the high watermarks of destination topics as the brokers report them, by topic and partition. The service
-	// needs them for partitions that clients write to.
+	// HighWatermarks returns the high watermarks of destination topics as the brokers report them, by topic and partition. After a
+	// failover, clients write to these topics, so only the brokers have the end offsets that the service reports to operators.
 	HighWatermarks func(ctx context.Context, topics []string) map[string]map[int32]int64
 	// PartitionCount returns the number of partitions of a destination topic that is not in the ledger yet.
 	PartitionCount func(ctx context.Context, topic string) (int32, error)
@@ -37,8 +37,8 @@ type Options struct {
 	// FailoverOffset returns the offset at which a partition failed over to the other cluster. The other cluster has this cluster's records
 	// below that offset. The function is set whenever FailedOverTopics is set.
 	FailoverOffset func(topic string, partition int32) int64
-	// FailoverMirror returns the name of the mirror or wave with which a topic has failed over to the other cluster, or "". The function is
-	// set whenever FailedOverTopics is set.
+	// FailoverMirror returns the name of the mirror or wave that a topic belonged to when it failed over to the other cluster, or "". The
+	// function is set whenever FailedOverTopics is set.
 	FailoverMirror func(topic string) string
 	// UnmirroredTopics lists the topics that are not being mirrored, as far as this instance knows, with the reasons. The list's length is
 	// limited, and the second result counts the topics that it leaves out.

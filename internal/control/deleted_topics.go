@@ -117,7 +117,8 @@ func (s *Service) dropCopy(ctx context.Context, f deletenote.Deletion) error {
 	return nil
 }
 
-// checkAllDeleted returns an error if the request names a topic that has no deletion note in found, or if found is empty.
+// checkAllDeleted checks that a request to delete topics covers only topics that are known to be deleted on one of the clusters. The second
+// argument lists these known deletions. It is an error if the request names any other topic, or if the list is empty.
 func checkAllDeleted(r Request, found []*deletenote.Deletion) error {
 	const remedy = "to end mirroring of a topic, fail it over and exclude it in the configuration; a STOPPED topic is deleted with Kafka's own tools"
 	for _, topic := range r.Topics {
@@ -140,8 +141,8 @@ func checkAllDeleted(r Request, found []*deletenote.Deletion) error {
 	return nil
 }
 
-// retiredPartitions returns the partitions of the selected topics that were deleted on the destination after a failover. A failback command
-// for these partitions makes the mirror copy the topic again.
+// retiredPartitions looks for selected topics that were failed over and then deleted on the destination. It returns the partitions that
+// these topics had, as the ledger remembers them. A failback of these partitions makes the mirror copy the topic again.
 func (s *Service) retiredPartitions(sel Selection) (out []*ledger.Partition) {
 	for _, f := range s.deletionNotes(sel) {
 		if f.Step != deletenote.Ended || f.Cause != deletenote.Retired || s.o.View.HasTopic(f.Topic) {
@@ -154,8 +155,8 @@ func (s *Service) retiredPartitions(sel Selection) (out []*ledger.Partition) {
 	return out
 }
 
-// awaitEntryRemoval makes a failback wait briefly for deleted topics whose ledger entries are just being removed. Otherwise the failback's
-// commands would be removed together with these entries.
+// awaitEntryRemoval delays a failback briefly while Lockstep is removing a selected, deleted topic from the ledger. The failback will store
+// a command in the ledger for each of the topic's partitions, and a removal that is still running would delete these commands too.
 func (s *Service) awaitEntryRemoval(ctx context.Context, r Request) {
 	ctx, cancel := context.WithTimeout(ctx, MaxWait/5)
 	defer cancel()
@@ -181,9 +182,12 @@ func (s *Service) failBackRetired(ctx context.Context, r Request) error {
 	return nil
 }
 
-// makeOrphansWritable lets clients write to the copies of named topics that the source has deleted. After a switch, the former source's
-// topics are STOPPED and read-only until they are mirrored again. A topic that the new source has deleted can never be mirrored again. So
-// makeOrphansWritable replaces the switch's command in the ledger with the operator's failover command, which makes the copy writable.
+// makeOrphansWritable lets an operator's failover unlock a topic that would otherwise stay read-only for ever. The request must name the
+// topic.
+//
+// After a switch from cluster A to cluster B, A's topics are STOPPED and read-only until A mirrors them from B. If B deletes a topic first,
+// that never happens. The switch's command in the ledger is what keeps each partition read-only, so makeOrphansWritable replaces it with a
+// plain failover command.
 func (s *Service) makeOrphansWritable(ctx context.Context, r Request) error {
 	var cs []ledger.Command
 	now := s.o.Now()
@@ -271,7 +275,8 @@ func (s *Service) addDeletedCopies(sel Selection, rep *FailoverReport) {
 }
 
 // SyncTopicsDuringFence makes a mirror copy the source's new topics and partitions, while a switch makes the clients' requests wait. Topic
-// deletions are copied too, if the mirror is configured for that. The caller must compare the two clusters afterwards.
+// deletions are copied too, if the mirror is configured for that. Failures are not reported, so the caller must check afterwards that both
+// clusters have the same topics.
 func (s *Service) SyncTopicsDuringFence(ctx context.Context, mirror string) {
 	r := Request{Verb: ledger.VerbFence, Selection: Selection{Mirror: mirror, All: true}}
 	// An earlier search for the source's topics may still be running, and may have listed them before the clients' requests began to wait.

@@ -62,7 +62,8 @@ type Partition struct {
 
 	Instance     string       `json:"instance,omitempty"` // this instance's id, if this instance mirrors the partition
 	LastFailover *ledger.Left `json:"left,omitempty"`     // how far the partition was mirrored at its latest failover
-	// MayLackValues is true if the latest failover has rebuilt a compacted log without the source. The values of some keys may be missing
+	// MayLackValues is true if this copy of a compacted topic may lack values that the source still has. That can happen if a failover had
+	// to rewrite the log from the destination's records alone, after the log cleaner had removed some of them. The values may be missing
 	// until the next failback.
 	MayLackValues bool             `json:"lacks,omitempty"`
 	TxnStall      *ledger.TxnStall `json:"held,omitempty"` // set if an open transaction on the source blocks the mirroring
@@ -134,7 +135,9 @@ func (s *Service) describe(ctx context.Context, found []*ledger.Partition) []Par
 	for _, p := range found {
 		d := s.describePartition(p, instances)
 		if p.Log != nil {
-			if sp := openNativeSpan(p.Log); sp != nil { // The partition is STOPPED, or its failback has not truncated anything yet.
+			if sp := openNativeSpan(p.Log); sp != nil {
+				// The log ends with records that clients wrote after a failover, so its end must be computed from the brokers' high
+				// watermark. That holds until a failback truncates the log.
 				if end, ok := ends[p.Topic][p.Partition]; ok {
 					d.DestinationOffset = sp.VStart + max(end-sp.PStart, 0)
 					d.Lag = -1

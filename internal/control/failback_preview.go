@@ -96,16 +96,16 @@ func (s *Service) previewFailback(ctx context.Context, sel Selection, found []*l
 	}
 }
 
-// sharedWithSource returns for each partition the offset below which a failback would keep the destination's records. If the error is not
-// nil, it returns the offsets at which the partitions failed over instead.
+// sharedWithSource returns for each partition the offset below which a failback would keep the destination's records. It queries the source
+// for these offsets. If the query fails, it returns the error together with a fallback: the offsets at which the partitions failed over.
 func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partition) ([]int64, error) {
 	out := make([]int64, len(found))
 	var states []*ledger.PartitionState
 	var places []int
 	for i, p := range found {
 		if p.Record == nil {
-			// The ledger has no state for the partition. At two sites, the other cluster's ledger shows how much of the partition was
-			// copied to that cluster.
+			// This cluster's ledger has no state for the partition. If the other cluster has a ledger too, that ledger shows how much of
+			// the partition was copied there.
 			if s.o.FailoverOffset != nil {
 				out[i] = s.o.FailoverOffset(p.Topic, p.Partition)
 			}

@@ -21,8 +21,8 @@ import (
 // failover order, a ledger entry that makes an instance search the source for new partitions and fail them over too. Unless r.Now is set,
 // each partition first catches up with the source.
 func (s *Service) failOver(ctx context.Context, r Request) (*Result, error) {
-	// A failover normally catches up with the source first. It skips that step while an instance of an older release is running, because
-	// that instance could not read such a command.
+	// A failover normally catches up with the source first. Older releases can't read the ledger entry that requests this step. So the step
+	// is skipped while any instance runs such a release.
 	r.Now = r.Now || s.hasOlderInstance()
 	if err := s.makeOrphansWritable(ctx, r); err != nil {
 		return nil, err
@@ -57,8 +57,8 @@ func (s *Service) failOver(ctx context.Context, r Request) (*Result, error) {
 		if err != nil {
 			return nil, err
 		}
-		// The orders to search the sources for new partitions go to the instance that mirrors the first selected partition. The failover
-		// has to wait for that instance anyway.
+		// For each mirror, store a request in the ledger to look for new partitions on the source. Address these requests to the instance
+		// that mirrors the first selected partition, because the failover has to wait for that instance anyway.
 		if err := s.writeOrders(ctx, r, mirrors, ledger.FailoverOrder{LedgerPartition: found[0].LedgerPartition, At: now.UTC()}); err != nil {
 			return nil, err
 		}
@@ -66,19 +66,20 @@ func (s *Service) failOver(ctx context.Context, r Request) (*Result, error) {
 	return s.awaitFailover(ctx, r, mirrors, seqs)
 }
 
-// hasOlderInstance reports whether a live instance runs a release that can't read a failover command that includes catching up. This
-// matters because a source may be lost in the middle of a rolling upgrade.
+// hasOlderInstance reports whether a live instance runs a release that can't catch up with the source before a failover. A failover must
+// work with such instances too, because the source may be lost in the middle of a rolling upgrade.
 func (s *Service) hasOlderInstance() bool {
 	return !ledger.AllSupportMoves(s.o.View.Instances(), s.o.Now())
 }
 
-// awaitFailover waits until the sources' new topics are known and all partitions have failed over, but no longer than the request allows.
-// seqs has the sequence numbers of the commands that this request has stored.
+// awaitFailover waits for a failover to finish, but no longer than the request allows. The failover must include topics that were only just
+// created on a source. So awaitFailover first waits until the mirrors have listed their sources' topics, and then until all partitions have
+// failed over. seqs has the sequence numbers of the commands that this request has stored in the ledger.
 func (s *Service) awaitFailover(ctx context.Context, r Request, mirrors []string, seqs map[string]int64) (*Result, error) {
 	limit, cancel := context.WithTimeout(ctx, r.wait())
 	defer cancel()
 	results, allFinal := s.awaitOrders(limit, r.Selection, mirrors)
-	// The search of the sources may have added new partitions to the ledger, so the selection is looked up again.
+	// The mirrors may have found new partitions on their sources meanwhile, and added them to the ledger. So look the selection up again.
 	found, err := s.find(r.Selection, true, nil)
 	if err != nil {
 		return nil, err
@@ -149,16 +150,16 @@ func (s *Service) mirrorsToSearch(sel Selection, found []*ledger.Partition) []st
 	})
 }
 
-// orderID returns the id of the ledger entry that orders a search of a mirror's source for the selected topics. Repeating a request gives
-// the same id, on every instance.
+// orderID returns the ledger id of a [ledger.FailoverOrder], which is a request to look for new partitions on a mirror's source. The id
+// depends only on the mirror and the selected topics, so a repeated failover gets the same id on every instance.
 func orderID(mirror string, sel Selection) string {
 	sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(sel.Topics)), " ") + "\x00" + sel.Regex))
 	return fmt.Sprintf("%s.%x", mirror, sum[:8])
 }
 
-// writeOrders stores the order o in the ledger for each of the mirrors. An order makes an instance search the mirror's source for new
-// partitions. A mirror is skipped if the same order is already under way. For a failover that skips catching up, writeOrders deletes the
-// existing orders instead.
+// writeOrders makes a failover include the partitions that a source has and the ledger doesn't have yet. For each mirror, it stores o in
+// the ledger, as a request that an instance look for such partitions. It skips a mirror if the same request is already under way. A
+// failover that skips catching up doesn't contact the source, so writeOrders then deletes the stored requests instead.
 func (s *Service) writeOrders(ctx context.Context, r Request, mirrors []string, o ledger.FailoverOrder) error {
 	o.Topics = r.Topics
 	o.Regex = r.Regex
@@ -183,9 +184,9 @@ func (s *Service) writeOrders(ctx context.Context, r Request, mirrors []string, 
 	return nil
 }
 
-// orderUnderWay reports whether a stored order to search a source for new partitions makes a new order unnecessary. That is so if the
-// stored order is still running, and does everything that the new order would do. old is the stored order or nil, and result is its result
-// so far. discoverOnly means that the new order would only mirror new partitions, and not fail them over.
+// orderUnderWay reports whether a search for a source's new partitions is already running, and does all that the caller needs. old is the
+// ledger entry that requested the earlier search, or nil, and result is that search's result so far. discoverOnly means that the caller
+// needs the new partitions only mirrored, and not failed over.
 func orderUnderWay(old *ledger.FailoverOrder, result ledger.FailoverTopics, discoverOnly bool) bool {
 	switch {
 	case old == nil:
@@ -200,8 +201,8 @@ func orderUnderWay(old *ledger.FailoverOrder, result ledger.FailoverTopics, disc
 	return true
 }
 
-// awaitOrders waits until the mirrors' sources have been searched for the selected topics, or until ctx ends. It returns the results by
-// mirror, and reports whether all results are final.
+// awaitOrders waits for the results of [Service.writeOrders], which makes an instance look for new partitions of the selected topics on
+// each mirror's source. It returns the results by mirror, and true. If ctx ends first, it returns the results so far, and false.
 func (s *Service) awaitOrders(ctx context.Context, sel Selection, mirrors []string) (map[string]ledger.FailoverTopics, bool) {
 	var results map[string]ledger.FailoverTopics
 	done := s.o.View.Until(ctx, func() (done bool) {
@@ -218,8 +219,8 @@ func (s *Service) awaitOrders(ctx context.Context, sel Selection, mirrors []stri
 	return results, done
 }
 
-// discoveryTimeout limits the search of the sources for a topic that is not in the ledger. The sum of this timeout and MaxWait is below the
-// request timeout of the admin API's clients.
+// discoveryTimeout is how long a request waits while the mirrors look for a new topic on their sources. The request may afterwards wait up
+// to MaxWait for its outcome. Together, the two waits stay below the timeout of the admin API's clients.
 const discoveryTimeout = 15 * time.Second
 
 // discoverTopics makes the mirrors search their sources for the selected topics, and begin to mirror the topics that they find.
@@ -234,9 +235,10 @@ func (s *Service) discoverTopics(ctx context.Context, r Request) error {
 	return nil
 }
 
-// dropNewPartitions removes from found the partitions that were first mirrored after the failover had listed the source's topics. These
-// partitions have no failover command, so waiting for them would never end. listComplete is true once this instance has read the ledger
-// entry of every partition that the failover found on the sources.
+// dropNewPartitions filters out the partitions that appeared too late for a failover. A failover lists each source's topics once. A
+// partition that is first mirrored after that is never told to fail over, so waiting for it would never end.
+//
+// listComplete is false if a partition from those listings is still missing in this instance's copy of the ledger.
 func (rep *FailoverReport) dropNewPartitions(
 	found []*ledger.Partition,
 	results map[string]ledger.FailoverTopics,
@@ -245,8 +247,8 @@ func (rep *FailoverReport) dropNewPartitions(
 	var added []*ledger.Partition
 	for _, p := range found {
 		runsWithoutCommand := p.Command == nil && p.Err == nil && stateOf(p) != epoch.StateStopped
-		// The failover's own search of the source may have found new partitions. New then has the topic's partition count at that time. The
-		// partitions below that count are failed over by the search, so they are kept.
+		// When the failover listed the source's topics, it stored the partition count of each new or grown topic in the map New. The
+		// partitions below that count are part of the failover, even if they have no command yet.
 		if runsWithoutCommand && p.Partition >= results[mirrorOf(p)].New[p.Topic] {
 			added = append(added, p)
 			continue

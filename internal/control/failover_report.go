@@ -84,8 +84,9 @@ func (p *Partition) CheckCompleteness() Completeness {
 	return r
 }
 
-// newFailoverReport returns a report that contains the results of searching the mirrors' sources for new topics. now is true if the
-// failover skips catching up.
+// newFailoverReport begins the report of a failover. A failover lists the topics on each mirror's source, so that it misses no new topic,
+// and results has the outcome by mirror. The last argument is true if the failover has skipped this step, because it doesn't catch up with
+// the source.
 func newFailoverReport(results map[string]ledger.FailoverTopics, mirrors []string, now bool) *FailoverReport {
 	rep := &FailoverReport{Writers: map[string]ledger.WriteActivity{}, LeftOut: map[string]string{}, Unlisted: map[string]string{}}
 	for _, m := range mirrors {

@@ -34,10 +34,11 @@ type GroupReport struct {
 	Unknown  int              `json:"unknown_partitions"`
 	Disabled int              `json:"disabled_partitions"`
 	Offsets  []UnsyncedOffset `json:"offsets"` // the offsets that are not in sync
-	// Unlisted counts the offsets that are not in sync and that Offsets omits. Their groups may still be counted in InSync.
+	// Unlisted counts further offsets that are not in sync, but did not fit into the ledger and so are missing from Offsets. Their groups
+	// are unknown here, so InSync may wrongly include these groups.
 	Unlisted int `json:"unlisted_offsets,omitempty"`
-	// Waiting is true if some offsets may still be copied. These offsets are in the state output_behind: they wait until the records that
-	// their group produced before the commit are mirrored.
+	// Waiting is true if some offsets may still be copied. These offsets are in the state output_behind. An application may have produced
+	// records before it committed an offset, and the offset is copied only after these records.
 	Waiting  bool     `json:"waiting,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -53,7 +54,8 @@ type UnsyncedOffset struct {
 	State             string `json:"state"`
 	Error             string `json:"error,omitempty"`
 	Retrying          bool   `json:"owed"` // Lockstep keeps trying to commit the offset on the destination
-	// Skips is the number of records that the group would skip, because a client committed beyond the source's offset.
+	// Skips is the number of records that the group would skip after a failover. It is set if a client has committed a higher offset on the
+	// destination than the group's committed offset on the source.
 	Skips int64 `json:"would_skip,omitempty"`
 }
 
@@ -62,8 +64,8 @@ type UnsyncedOffset struct {
 type GroupSyncRequest struct {
 	Selection
 	Groups []string `json:"groups,omitempty"`
-	// Force also copies an offset before the records that its group has produced are mirrored. It also moves a group forward even if the
-	// group has committed on the destination since the failover.
+	// Force turns off two safeguards. Normally, an offset is copied only after the records that the application may have produced before
+	// its commit. And a group that has committed on the destination since the failover is normally not moved forward.
 	Force bool `json:"force,omitempty"`
 	// Rewind resets a group to the source's offset if the group's offset on the destination would make it skip records.
 	Rewind     bool `json:"rewind,omitempty"`
@@ -177,9 +179,12 @@ func (s *Service) syncsGroups(p *ledger.Partition) bool {
 	return s.o.GroupHooks.SyncDisabled == nil || !s.o.GroupHooks.SyncDisabled(mirrorOf(p))
 }
 
-// groupReport merges the partitions' reports about group offsets, and the reports in others, into one report. The parameter only lists the
-// groups to cover. If it is empty, all groups are covered. A partition's report is used only if current returns true for it. all is false
-// if a partition whose mirror syncs groups has no such report.
+// groupReport merges the reports on group offsets that the ledger has for each partition into one report. It merges the reports in `others`
+// too.
+//
+//   - `only` restricts the result to the named groups, unless it is empty.
+//   - `current` decides whether a partition's report is recent enough to be used.
+//   - The result `all` is false if a partition has no usable report although its mirror syncs groups.
 func (s *Service) groupReport(
 	parts []*ledger.Partition,
 	only []string,

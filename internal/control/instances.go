@@ -37,7 +37,8 @@ type ForgetRequest struct {
 	Instance string `json:"instance"`
 }
 
-// Instances returns the registered instances, sorted by id, each with the partitions that wait for it.
+// Instances returns the registered instances, sorted by id. A partition in LOG_ALIGNMENT or ULE_RECOVERY can't go on until the instances
+// have acknowledged its new state. So each result also lists the partitions for which that instance's acknowledgement is missing.
 func (s *Service) Instances() []Instance {
 	all := s.o.View.Instances()
 	parts := s.o.View.All()

@@ -85,15 +85,17 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	return func(t string) bool { return !ledger.IsDrillTopic(t) }, nil
 }
 
-// selectPartitions returns the partitions that the request is to change. At two sites, a failback also includes the topics that were never
-// mirrored into this cluster. Only the other cluster's ledger lists these topics.
+// selectPartitions returns the partitions that the request is to change.
+//
+// A failback may also cover topics that this cluster's ledger doesn't contain, because they began on this cluster and have only ever been
+// mirrored out of it. In an installation with two sites, selectPartitions finds these topics in the other cluster's ledger.
 func (s *Service) selectPartitions(ctx context.Context, r Request) ([]*ledger.Partition, error) {
 	if err := s.awaitLedger(ctx); err != nil {
 		return nil, err
 	}
 	lookup := s.unregisteredLookup(ctx, r)
-	// Only a failback takes over topics that are not in the ledger. If the failback names no topics, such topics can be found only in the
-	// ledger of a second site.
+	// Only a failback can begin to mirror into an existing topic that is not in the ledger. If the failback names no topics, such topics
+	// can be found only in the other cluster's ledger, which requires an installation with two sites.
 	readsOtherLedger := lookup != nil && len(r.Topics) == 0 && s.o.FailedOverTopics != nil
 	if !readsOtherLedger {
 		found, err := s.find(r.Selection, true, lookup)
@@ -118,9 +120,9 @@ func (s *Service) selectPartitions(ctx context.Context, r Request) ([]*ledger.Pa
 	return s.find(r.Selection, true, lookup, failedOver...)
 }
 
-// withUnregistered adds to found those partitions of the named topics that are not in the ledger. It does so only for topics whose copying
-// has not begun. Such partitions exist if an instance died after it had stored ledger entries for only a part of a topic. The instance that
-// takes over needs the permission to discard records for all partitions.
+// withUnregistered completes the selection of a `failback --discard-local`. If an instance died while it was registering a topic, the
+// ledger has only some of the topic's partitions. The next instance needs --discard-local for the remaining partitions too, to truncate the
+// records that the source lacks. So withUnregistered adds these partitions, for each named topic whose copying has not begun.
 func (s *Service) withUnregistered(
 	found []*ledger.Partition,
 	topics []string,
@@ -141,8 +143,8 @@ func (s *Service) withUnregistered(
 	return found, nil
 }
 
-// find returns the selected partitions, sorted. If lookup is not nil, find calls it to get the partitions of topics that are not in the
-// ledger. It looks up the topics that sel names, and those topics in the parameter further that sel matches.
+// find returns the selected partitions, sorted. If lookup is not nil, the result can also include topics that are not in the ledger, whose
+// partitions lookup supplies. The candidates are the topics that sel names, and the topics in the last argument that match sel.
 func (s *Service) find(
 	sel Selection,
 	change bool,
@@ -220,9 +222,10 @@ func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change boo
 		if mirror == "" || mirrorOf(p) == mirror {
 			return true
 		}
-		// The partition is assigned to another wave or mirror. It still matches if its topic may be in the middle of a reassignment. That
-		// requires that another partition of the topic belongs to mirror. Both names must also be parts of one mirror, with their clients
-		// on the same cluster and no switch under way.
+		// The partition is assigned to a different wave or mirror from the requested one. It still matches if its topic may be halfway
+		// through a reassignment between the two. In that case another partition of the topic has the requested assignment, and a
+		// reassignment is allowed. That means that both are parts of one mirror, their clients use the same cluster, and no switch is under
+		// way.
 		return topics[p.Topic] && wavenote.CanReassign(s.o.View, mirrorOf(p), mirror)
 	}
 }
@@ -231,7 +234,8 @@ func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change boo
 func (s *Service) withDefaultMirror(r Request) Request {
 	declared := s.DeclaredMirrors()
 	twoSites := s.o.FailedOverTopics != nil
-	// A failback may take over topics that are not in the ledger, and these topics need a mirror to belong to.
+	// A failback may cover topics that have never been mirrored into this cluster. The ledger has no mirror for these topics, so the
+	// request must supply one.
 	failbackWithoutMirror := r.Mirror == "" && r.Verb == Failback
 	if twoSites && failbackWithoutMirror && len(declared) == 1 {
 		r.Mirror = declared[0].Name
@@ -239,8 +243,11 @@ func (s *Service) withDefaultMirror(r Request) Request {
 	return r
 }
 
-// adoptingMirror returns the mirror that is to begin copying a destination topic that is not in the ledger. It returns "" if the request
-// allows no mirror to do so. At two sites, a topic stays in the wave with which it failed over.
+// adoptingMirror chooses the mirror or wave for a failback's topic that exists on the destination but is not in the ledger. It returns ""
+// if there is none.
+//
+// Normally the request names the mirror. In an installation with two sites, the topic must return to the mirror or wave that it belonged to
+// at its failover. If the request names a different one, the result is "".
 func (s *Service) adoptingMirror(r Request, topic string) string {
 	if s.o.FailedOverTopics == nil {
 		return r.Mirror

@@ -149,7 +149,8 @@ func (s *Service) differingInstances(m Mirror) map[string][]string {
 	return out
 }
 
-// ConfigDifferences returns the keys in which other live instances configure the declared mirrors differently, by mirror and instance.
+// ConfigDifferences compares this instance's configuration of each mirror with that of the other live instances. It returns the keys whose
+// values differ, by mirror and instance.
 func (s *Service) ConfigDifferences() map[string]map[string][]string {
 	out := map[string]map[string][]string{}
 	for _, m := range s.DeclaredMirrors() {

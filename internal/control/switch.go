@@ -9,8 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// GroupsAtFailover reports whether the consumer groups' offsets for STOPPED partitions are in sync. others holds the reports for partitions
-// that have caught up with the source during a switch, but are not STOPPED yet.
+// GroupsAtFailover returns a report on which consumer groups have the same committed offsets on the destination as on the source. For the
+// STOPPED partitions in parts, it reads this information from the ledger. During a switch, some partitions have caught up but are not
+// STOPPED yet, and the caller passes their information as the last argument.
 func (s *Service) GroupsAtFailover(ctx context.Context, parts []*ledger.Partition, others ...*groupreport.Report) *GroupReport {
 	return s.groupsAtFailover(ctx, parts, others...)
 }
@@ -32,14 +33,15 @@ func (s *Service) checkSwitchAllows(r Request, found []*ledger.Partition) error 
 		case ledger.IsDrillTopic(p.Topic):
 			// The mirror's clients don't use a drill's stand-in topic.
 		case r.Verb == Recover && clients.Moving && clients.Lost:
-			// A failover without the source is under way. A recover's command could race with the failover's command and replace it. The
-			// failover never gives up, so it would then wait for ever.
+			// A failover without the source is under way, so refuse `lockstep recover`. The ledger holds one command for each partition,
+			// and this request could overwrite the failover's command. The failover never gives up, so it would then wait for ever.
 			return &Error{
 				Kind: Refused, Cause: fmt.Sprintf("recover is refused: the failover of mirror %s is under way", mirror),
 				Remedy: "wait for its end, because it stops FAILED partitions too",
 			}
 		case r.Verb == Recover:
-			// Any other recover is allowed, even during a planned switch, because the switch may be waiting for the recover.
+			// Otherwise `lockstep recover` is allowed, even during a planned switch, because the switch may be waiting for a FAILED
+			// partition to recover.
 		case clients.Moving:
 			return Error{
 				Kind: Refused, Cause: fmt.Sprintf("%s is refused: the switch of mirror %s is under way", r.Verb.Name(), mirror),

@@ -9,8 +9,8 @@ type UnmirroredTopic struct {
 	State  string `json:"state"`            // FAILED, EXCLUDED or UNSELECTED
 	Reason string `json:"reason,omitempty"` // for the state FAILED, the cause in one word
 	Text   string `json:"text"`
-	// Replaced is true if the source certainly has a different topic under this name now. The replacement is stored in the ledger once all
-	// of the source's brokers agree on it.
+	// Replaced is true if this instance has found that the source now has a different topic under this name. The ledger may not show that
+	// yet, because the fact is stored only once all of the source's brokers agree.
 	Replaced bool `json:"-"`
 	// Passing is true if the cause is temporary, such as a broker's restart. The mirror soon retries.
 	Passing bool `json:"-"`

@@ -22,7 +22,7 @@ func (s *Service) AvailableVerbs(mirror string) []Verb {
 			// The action is left out, because every partition is already in the state that the action leads to, or is on its way there.
 			return true
 		case v == Failback && s.failbackIsFutile(mirror, affected):
-			// The failback is left out. It might be accepted, but it would not be carried out.
+			// The failback is left out, because the source doesn't respond or every topic is being or has been detached.
 			return true
 		}
 		// An action that would be refused is left out.

@@ -51,13 +51,14 @@ type Estimate struct {
 	Basis                  string // how Cores and P99Ms follow from the measurements
 }
 
-// Estimate estimates the needs of an instance that mirrors mbs megabytes a second, while one consumer reads the same records through the
-// instance's proxy.
+// Estimate returns the CPU, memory and latency to expect of one instance. The instance mirrors mbs megabytes a second, while one consumer
+// reads the same records through the instance's proxy.
 func (f Figures) Estimate(mbs float64, partitions int) Estimate {
 	// The memory doesn't depend on mbs, because every mirror sometimes has to catch up at full speed.
 	e := Estimate{MemoryMB: f.MirrorMB + f.ReadMB + float64(partitions)*f.PartitionMB}
-	// Above the measured steady rate, batches get larger while the number of requests stays the same. So each additional byte costs as much
-	// CPU as it does at full speed.
+	// f.Steady is a benchmark at a low, constant rate, where the CPU cost depends mostly on the number of requests. At higher rates,
+	// batches get larger while the number of requests stays the same. So the extra traffic adds only a cost for each byte, which is taken
+	// from the benchmarks at full speed.
 	e.Cores = f.Steady.Cores
 	e.P99Ms = f.Steady.P99Ms
 	e.Basis = fmt.Sprintf("as measured at %.0f MB/s", f.Steady.MBs)

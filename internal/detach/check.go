@@ -27,18 +27,21 @@ const Attached ledger.DetachStep = "attached"
 type Report struct {
 	Topic string            `json:"topic"`
 	State ledger.DetachStep `json:"state"`
-	// KeepsOffsets means that the topic is detached with the same offsets, so no client has to be shut down.
+	// KeepsOffsets means that clients can go on at the brokers with the offsets that they have through Lockstep. So no client has to be
+	// shut down.
 	KeepsOffsets bool `json:"keeps_offsets"`
 	// Unfinished means that a detach command is working on the topic, or was interrupted.
 	Unfinished bool `json:"unfinished,omitempty"`
 	// SameFrom holds, by partition, the first offset that is the same through Lockstep and at the brokers. An entry is 0 if all offsets are
 	// the same. SameFrom is set only for a topic that has been detached with the same offsets.
 	SameFrom []int64 `json:"same_from,omitempty"`
-	// Jumps means that, in some partition, the records from before the detach have different offsets at the brokers than through Lockstep.
-	// It is set only if KeepsOffsets is set.
+	// Jumps means that, in some partition, the detach moves clients' offsets forward to equal the brokers' offsets. Newer records then have
+	// one offset everywhere, but older records have a different offset at the brokers than through Lockstep. Jumps is set only if
+	// KeepsOffsets is set.
 	Jumps bool `json:"offsets_jump,omitempty"`
-	// Waits lists the partitions that aren't ready yet for applications that store their own offsets. Such a stored offset could be wrong
-	// at the brokers. Waits is set only if KeepsOffsets is set.
+	// Waits lists the partitions in which an application may still have stored an offset from before the detach. The brokers number the
+	// older records differently, so applications that store their own offsets must stay on Lockstep for now. Waits is set only if
+	// KeepsOffsets is set.
 	Waits []PartitionWait `json:"waits,omitempty"`
 	// GroupWaits lists the groups that could skip records if they moved to the brokers. It is set whether or not the topic keeps its
 	// offsets.
@@ -210,7 +213,8 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	}
 	begun := len(r.Groups) > 0 || r.State == ledger.Detached
 	var offsets map[int32][]*Offset
-	if r.State != ledger.Detached { // after the detach, a group without a stored translation has only the brokers' offsets
+	if r.State != ledger.Detached {
+		// After the detach, groups commit the brokers' own offsets, so there is nothing more to translate.
 		offsets = r.planTranslations(groups)
 	}
 	if err := s.scanAll(ctx, r, parts, offsets, conf); err != nil {
@@ -218,9 +222,9 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	}
 	rewrite = rewrite && !*r.Same
 	r.findGroupWaitsTranslated(rewrite)
-	// Reattaching means that an undo was interrupted, and that undo must be finished first. A rewrite is also refused if an earlier detach
-	// has begun to translate the groups' offsets. The rewrite would move the records to new offsets, so the translated offsets would be
-	// wrong.
+	// Refuse the detach in two cases. First, an undo was interrupted (Reattaching), and must be finished. Second, the log is to be
+	// rewritten without its hidden records, but an earlier detach has begun to translate the groups' offsets. The rewrite would move the
+	// records to new offsets, so the translated offsets would be wrong.
 	if r.State == ledger.Reattaching || (rewrite && begun) {
 		r.addObstacle("its groups were translated for the log as it is: run %s first", problem.Run("detach --undo --topic", topic))
 	}
@@ -244,8 +248,9 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	return nil
 }
 
-// planTranslations adds a Translation to the report for each group that has none in the ledger. It returns the added offsets by partition.
-// Their New fields are not set yet.
+// planTranslations prepares to convert the groups' committed offsets to the brokers' offsets. It adds an entry to r.Groups for each
+// consumer group that has none yet. It returns the offsets of these entries by partition, so that the caller can fill in the brokers'
+// offset (Offset.New).
 func (r *Report) planTranslations(groups []group) map[int32][]*Offset {
 	byPartition := map[int32][]*Offset{}
 	for _, g := range groups {
@@ -320,8 +325,11 @@ func (r *Report) checkMembers(groups []group) {
 	}
 }
 
-// checkOffsets adds an obstacle for each group whose committed offset can't be translated safely. The offset may lie beyond the end of the
-// log, or beyond the end of its leader epoch. Or the mirror may not have copied the offset from the source yet.
+// checkOffsets refuses the detach, in r.Obstacles, if a group's committed offset can't be converted safely to the brokers' offset. That is
+// so in three cases:
+//   - The offset lies beyond the end of the log.
+//   - The offset lies beyond the end of its leader epoch.
+//   - The mirror has yet to copy the group's offset from the source.
 func (s *Session) checkOffsets(r *Report) {
 	for _, m := range r.unstored {
 		for _, o := range m.Offsets {
@@ -372,7 +380,8 @@ func (s *Session) checkRewrite(r *Report, groups []group) {
 	}
 }
 
-// checkReaders adds an obstacle if a consumer is certain to get different records at the brokers than through Lockstep.
+// checkReaders refuses the detach, in r.Obstacles, if a consumer that bypasses Lockstep is certain to notice a change. For example, the
+// consumer would get records that Lockstep hides.
 func (r *Report) checkReaders(conf configs, groups []group) {
 	const remedy = "add --rewrite to remove the differences, or --as-is to accept them"
 	if conf.hasPolicy("compact") {

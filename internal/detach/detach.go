@@ -31,8 +31,9 @@ const (
 type Options struct {
 	Destination []kgo.Opt // must connect to the brokers, not to a proxy
 
-	Translate     bool     // translate the groups' offsets even if the topic could keep its offsets
-	Rewrite       bool     // rewrite a topic's log if the brokers show other records than Lockstep does
+	Translate bool // translate the groups' offsets even if the topic could keep its offsets
+	// Rewrite allows the detach to replace a topic's log with a copy that has only the records that clients see through Lockstep.
+	Rewrite       bool
 	DiscardHidden bool     // allow the deletion of hidden records that exist nowhere else
 	AsIs          bool     // accept that consumers at the brokers get records that Lockstep has hidden
 	IgnoreEpochs  bool     // don't check committed offsets against their leader epochs
@@ -53,7 +54,8 @@ type Session struct {
 	view   *ledger.View
 	writer *ledger.Writer
 
-	// acquiring serialises the ledger writes of a rewrite, so that the writes for two partitions don't fence each other's transactions.
+	// acquiring is a lock that lets only one partition at a time store its new state in the ledger during `detach --rewrite`. Concurrent
+	// writes could fence each other's ledger transactions.
 	acquiring ctxsync.Lock
 }
 

@@ -12,11 +12,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Kind is the reason why a consumer that reads directly from the brokers gets a record that it wouldn't get, or would get in another form,
-// through Lockstep.
+// Kind is the reason why a record looks different to a consumer that bypasses Lockstep. Either Lockstep hides the record, or Lockstep
+// changes it on the way to the consumer.
 type Kind string
 
-// These are the kinds of difference. Lockstep shows the records of the kind Header, and hides the records of all other kinds.
+// These are the reasons why a record looks different to a consumer that bypasses Lockstep. With Header, Lockstep only removes a header from
+// the record. With every other reason, Lockstep hides the record.
 const (
 	Own      Kind = "own"     // written by Lockstep itself, to mark a failover or for a fill
 	Copies   Kind = "copies"  // records that the log holds more than once
@@ -52,7 +53,8 @@ type logScan struct {
 	shifted       bool  // some record has a different offset at the brokers than through Lockstep
 }
 
-// scan reads the whole log to find its differences. It also translates the given group offsets, and stores each result in the field New.
+// scan reads the whole log to find the records that Lockstep hides from consumers, or changes for them. It also converts the given
+// committed offsets from clients' numbering to the broker's, and stores each result in Offset.New.
 func (l *log) scan(ctx context.Context, offsets []*Offset) (*logScan, error) {
 	out := &logScan{log: l, firstVisibleP: -1}
 	offsets = slices.SortedFunc(slices.Values(offsets), func(a, b *Offset) int { return cmp.Compare(a.Old, b.Old) })
@@ -128,7 +130,9 @@ func (l *log) hiddenKind(b batch) Kind {
 	case last < l.Log.Start:
 		return Deleted
 	case chain.At(last) == b.Epoch, b.visibility == epoch.Late && b.Epoch > chain.Newest():
-		// The second condition matches the duplicates that an unfinished `detach --rewrite` has left behind.
+		// The batch repeats records that clients can already read. `detach --rewrite` appends a copy of the log to the same partition, and
+		// that copy stays hidden if the command is interrupted. The test for epoch.Late matches those of its batches whose leader epoch the
+		// ledger doesn't list yet.
 		return Copies
 	}
 	return Diverged
@@ -147,7 +151,7 @@ func (s *logScan) addDifference(d Difference) {
 	s.differences = append(s.differences, d)
 }
 
-// differsFrom reports whether the log has a difference at or after the broker's offset p.
+// differsFrom reports whether Lockstep hides or changes any record at or after the broker's offset p.
 func (s *logScan) differsFrom(p int64) bool {
 	return slices.ContainsFunc(s.differences, func(d Difference) bool { return d.Last >= p })
 }

@@ -129,9 +129,9 @@ func (e *offsetError) Error() string {
 }
 func (e *offsetError) Unwrap() error { return e.err }
 
-// fetchOffsets reads a group's committed offsets. It fails while an open transaction has a pending offset commit, because that offset would
-// miss the translation. The request lists each partition, because a request for all partitions would leave out a partition whose first
-// commit is pending.
+// fetchOffsets reads a group's committed offsets. It fails while an open transaction has a pending offset commit, because the detach would
+// not convert that offset to the brokers' numbering. The request lists each partition, because a request for all partitions would leave out
+// a partition whose first commit is pending.
 func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string, into *kadm.Offsets) error {
 	asked := kmsg.OffsetFetchRequestGroup{Group: name, MemberEpoch: -1}
 	for _, topic := range topics {
@@ -171,7 +171,8 @@ func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string
 	return kerr.ErrorForCode(resp.Groups[0].ErrorCode)
 }
 
-// translations returns the groups' old and new offsets that the ledger has for a topic.
+// translations returns the groups' committed offsets that a detach of the topic has stored in the ledger. Each offset is given twice: as
+// the group had it through Lockstep, and in the brokers' numbering.
 func (s *Session) translations(topic string) ([]Translation, error) {
 	out := []Translation{}
 	prefix := s.view.GroupTranslationID(topic, "")
@@ -198,11 +199,12 @@ func (s *Session) storeTranslations(ctx context.Context, topic string, list []Tr
 	})
 }
 
-// commit commits the new offsets of m for its group, or the old offsets if undo is set, and reads them back. It keeps each commit's
-// metadata, in which Kafka Streams stores its stream time.
+// commit replaces a group's committed offsets with the matching offsets in the brokers' numbering, which m lists. If undo is set, it
+// restores the offsets from before the detach instead. It reads the result back. It keeps each commit's metadata, in which Kafka Streams
+// stores its stream time.
 //
-// A new offset is committed without a leader epoch. The old epoch is higher than the brokers' epoch, so a consumer would wait for ever for
-// the brokers to reach it.
+// The brokers' offsets are committed without a leader epoch. Lockstep shows clients a higher epoch than the brokers have. With that epoch,
+// a consumer that bypasses Lockstep would wait for ever for the brokers to reach it.
 func (s *Session) commit(ctx context.Context, topic string, m Translation, undo bool) error {
 	g := group{ListedGroup: kadm.ListedGroup{Group: m.Group}}
 	return retry(ctx, func() error {

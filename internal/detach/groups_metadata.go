@@ -8,8 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A detach translates a commit's offset, but doesn't change the commit's metadata. Some applications list their finished records in the
-// metadata, relative to the offset. At the brokers, such an application would treat the wrong records as finished, and skip them.
+// A detach converts each committed offset from Lockstep's numbering to the brokers' numbering, but doesn't change the commit's metadata.
+// Some applications list their finished records in that metadata, relative to the offset. Once such an application bypasses Lockstep, it
+// would treat the wrong records as finished, and skip them.
 
 // GroupWait identifies a consumer group that should not move to the brokers yet. The group has committed metadata that may refer to offsets
 // which the detach changes.
@@ -18,8 +19,9 @@ type GroupWait struct {
 	Partitions []int32 `json:"partitions"`
 }
 
-// findGroupWaits sets r.GroupWaits. A group is listed if one of its commits has metadata in an unknown format, and moved returns true for
-// that commit's offset.
+// findGroupWaits lists, in r.GroupWaits, the groups that could skip records if they bypassed Lockstep. A group is listed if one of its
+// commits has metadata in an unknown format, and the detach renumbers the records to which that metadata may refer. The callback moved
+// reports whether the detach renumbers them.
 func (r *Report) findGroupWaits(moved func(group string, partition int32, offset int64) bool) {
 	r.GroupWaits = nil
 	for _, g := range r.groups {
@@ -36,8 +38,9 @@ func (r *Report) findGroupWaits(moved func(group string, partition int32, offset
 	}
 }
 
-// findGroupWaitsSameOffsets sets r.GroupWaits for a topic that has been detached with the same offsets. The detach has changed the offsets
-// below r.SameFrom. A commit exactly at SameFrom counts as changed too, because the log's former end offset is translated to SameFrom.
+// findGroupWaitsSameOffsets lists the groups that could skip records if they bypassed Lockstep, for a topic that was detached while its
+// clients kept running. Such a detach renumbers only the records below the partition's entry in r.SameFrom. A commit exactly at that entry
+// counts as renumbered too, because the log's former end offset is converted to that offset.
 func (r *Report) findGroupWaitsSameOffsets() {
 	d := ledger.Detachment{SameOffsetsFrom: r.SameFrom}
 	r.findGroupWaits(func(_ string, partition int32, offset int64) bool {
@@ -46,9 +49,9 @@ func (r *Report) findGroupWaitsSameOffsets() {
 	})
 }
 
-// findGroupWaitsTranslated sets r.GroupWaits for a topic whose offsets are translated. A commit's metadata may refer to the records after
-// the committed offset. So a commit is affected if any record of its partition gets a different offset. With a rewrite, every commit is
-// affected.
+// findGroupWaitsTranslated lists the groups that could skip records if they bypassed Lockstep, for a topic whose consumers are shut down
+// for the detach. A commit's metadata may refer to the records after the committed offset. So the metadata may become wrong if any record
+// of the partition gets a different offset. With `detach --rewrite`, that is assumed for every partition.
 func (r *Report) findGroupWaitsTranslated(rewrite bool) {
 	byGroup := map[string][]*Offset{}
 	for _, m := range r.Groups {

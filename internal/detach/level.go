@@ -16,14 +16,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// In a topic that was filled, the brokers' offsets are never lower than the offsets that clients see. So the offsets that clients see can
-// jump forward to equal the brokers' offsets. The code calls this levelling. All its steps happen during one short pause of the clients:
+// This file detaches a topic while its clients keep running. That needs a topic that was filled, because the brokers' offsets are then at
+// least as high as the offsets that clients see. The detach moves clients' offsets forward until they equal the brokers' offsets. The code
+// calls this levelling. All its steps happen during one short pause of the clients:
 //
-//  1. While producers wait, each partition gets a new span (a range of the log) at the broker's end offset. In this span, clients see the
-//     broker's offsets.
-//  2. While only groups wait, their committed offsets are read, and stored in the ledger together with the translated offsets.
+//  1. Producers and groups wait. The ledger stores that, from each partition's current end on, clients see the broker's own offsets.
+//  2. Producers continue. Each group's committed offsets are read, and converted to the brokers' offsets. Both forms are stored in the
+//     ledger.
 //  3. One ledger write marks the topic as detached. From then on, groups' commits are stored as the brokers' offsets.
-//  4. The translated offsets are committed. Until then, the proxies recognise the old offsets by the ledger notes of step 2.
+//  4. The converted offsets are committed. Until then, the proxies use the ledger entries of step 2 to recognise unconverted commits.
 //
 // If the command is killed before step 3, the topic is an ordinary topic with a hole in its offsets. If it is killed after step 3, the next
 // command repeats step 4.
@@ -32,8 +33,8 @@ import (
 // of its own.
 const maxPausedPartitions = 200
 
-// levelAll detaches, with the same offsets, each topic whose detach is not finished. Several topics share one pause of the clients, and an
-// error becomes an obstacle of all topics in that pause.
+// levelAll detaches topics while their clients keep running, and skips the topics whose detach is finished. Clients must wait briefly
+// during a detach, so levelAll handles several topics together. An error is added to the report of every topic that was handled together.
 func (s *Session) levelAll(ctx context.Context, reports []*Report) error {
 	due := slices.DeleteFunc(slices.Clone(reports), func(r *Report) bool { return r.State == ledger.Detached && !r.Unfinished })
 	for len(due) > 0 && ctx.Err() == nil {
@@ -105,8 +106,8 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 	})
 }
 
-// sameFrom returns, by partition, the first offset that is the same through Lockstep and at the brokers. The caller must first have made
-// clients' offsets jump forward to the brokers' offsets (see levelLogs).
+// sameFrom returns, by partition, the offset from which each record has the same offset through Lockstep as at the brokers. The caller must
+// first have called levelLogs, which makes the two numberings equal for new records.
 func (s *Session) sameFrom(r *Report) []int64 {
 	if r.State == ledger.Detached {
 		return r.SameFrom
@@ -120,13 +121,15 @@ func (s *Session) sameFrom(r *Report) []int64 {
 	return same
 }
 
-// jumpStarts returns, by partition, the offset from which the detach has made clients' offsets jump forward to the brokers' offsets. It
-// must be called after levelLogs. The result is stored in ledger.Detachment.JumpStarts.
+// jumpStarts returns the value for ledger.Detachment.JumpStarts. A detach skips a range of clients' offsets, called the jump, so that they
+// catch up with the brokers' offsets. The result has the offset at which each partition's jump begins. jumpStarts must be called after
+// levelLogs.
 func (s *Session) jumpStarts(topic string, same []int64) []int64 {
 	starts := slices.Clone(same)
 	for i := range same {
-		// Leave out a jump of more than MaxInt32 offsets. Earlier releases move a consumer across a jump by sending it an empty batch, and
-		// such a long jump needs several batches. Between these batches, the consumer's position would lie inside the jump.
+		// Don't list a jump of more than MaxInt32 offsets, because an offset inside a listed jump is treated as the brokers' offset.
+		// Earlier releases moved a consumer across a jump with empty batches, and such a long jump needed several. So a consumer may have a
+		// position inside that jump which is not the brokers' offset.
 		if from := s.view.Partition(topic, int32(i)).Log.Skipped(); from < same[i] && same[i]-from <= math.MaxInt32 {
 			starts[i] = from
 		}
@@ -137,15 +140,16 @@ func (s *Session) jumpStarts(topic string, same []int64) []int64 {
 	return starts
 }
 
-// differsBeforeJump reports whether any offset that clients may have stored is different at the brokers. The detach makes the offsets that
-// clients see jump forward to the brokers' offsets, so only offsets from before that jump can differ.
+// differsBeforeJump reports whether clients may have stored an offset that means a different position at the brokers than through Lockstep.
+// That can happen only to older offsets. A detach makes the two numberings equal for new records, by letting clients' offsets jump forward.
 func (s *logScan) differsBeforeJump() bool {
 	if s.shifted {
 		// The scan has found a record with a different offset at the brokers.
 		return true
 	}
-	// An earlier command may have made the offsets jump, and the records from before the jump may have been deleted since. The start of the
-	// newest span (range of the log) still shows the jump. Without a jump, that span begins where mirroring ended, at Left.Offset.
+	// An interrupted detach may already have moved clients' offsets forward, and the older records may have been deleted since. The ledger
+	// still shows such a jump. Without a jump, the ledger's newest range of clients' writes begins at the offset where mirroring ended
+	// (Left.Offset).
 	failoverKnown := s.Left != nil && s.Left.Offset >= 0
 	return failoverKnown && s.Left.Offset != s.Log.Open().VStart
 }
@@ -178,8 +182,9 @@ func (h *clientPause) levelLogs(ctx context.Context, parts []*ledger.Partition) 
 	for ledgerPartition, which := range byLedgerPartition {
 		g.Go(func() error {
 			return retry(ctx, func() error {
-				// Acquire the ledger partition, so that this command can write to it. After a migration, it might have no owner. An
-				// instance that does own it acquires it again afterwards (M19).
+				// Acquire the ledger partition, so that this command can write to it. The write can't be left to an instance, because the
+				// ledger partition might have no owner once the clients have migrated. If an instance owns it, that instance acquires it
+				// again afterwards (M19).
 				if err := s.writer.Acquire(ctx, ledgerPartition); err != nil {
 					return err
 				}
@@ -198,16 +203,16 @@ func (h *clientPause) levelLogs(ctx context.Context, parts []*ledger.Partition) 
 	return h.updateNotes(ctx, func(_ *Report, d *ledger.Detachment) { d.PauseWrites = false })
 }
 
-// planLevel returns a partition's current log, and its next offset mapping. In that mapping, clients see the broker's own offsets from the
-// log's current end on.
+// planLevel prepares one partition for a detach. It returns the partition's current state, and a new mapping from the broker's offsets to
+// the offsets that clients see. In the new mapping, the two offsets are equal for all records that are written from now on.
 func (s *Session) planLevel(ctx context.Context, p *ledger.Partition) (l *log, next *epoch.Log, err error) {
 	err = retry(ctx, func() error {
 		l, err = s.open(ctx, p.Topic, p.Partition)
 		if err != nil {
 			return err
 		}
-		// Wait for the high watermark to reach the log's end. A producer with acks=1 has already received the offsets of records that the
-		// followers don't have yet.
+		// The new mapping begins at the high watermark, so wait until the high watermark reaches the log's end. Otherwise the records above
+		// it would be renumbered, although a producer with acks=1 has already received their offsets.
 		var end int64
 		if err := l.listOffset(ctx, logread.LogEnd, &end); err != nil {
 			return err
@@ -228,7 +233,7 @@ func (s *Session) planLevel(ctx context.Context, p *ledger.Partition) (l *log, n
 	return l, next, err
 }
 
-// brokerEpochs returns the broker's leader epochs, with their start offsets, for the newest span (range) of the log. It uses
+// brokerEpochs returns the broker's leader epochs, with their start offsets, for the range of the log to which clients now write. It uses
 // OffsetForLeaderEpoch requests, because the log cleaner may have removed the batches at which the epochs begin.
 func (l *log) brokerEpochs(ctx context.Context) (chain epoch.Chain, _ error) {
 	span := l.Log.Open()
@@ -279,8 +284,9 @@ func (l *log) storeLevel(ctx context.Context, next *epoch.Log) error {
 	return nil
 }
 
-// unlevel undoes a detach with the same offsets. That detach has made clients' offsets jump forward, and the skipped offsets remain as a
-// hole. So the undo changes the meaning only of the offsets from before the jump.
+// unlevel undoes a detach that was made while the clients kept running. That detach has moved clients' offsets forward to equal the
+// brokers' offsets. The undo doesn't move them back, so the skipped offsets remain as a hole. Only the offsets below the hole are affected:
+// they count as Lockstep's offsets again, not as the brokers'.
 func (s *Session) unlevel(ctx context.Context, r *Report) error {
 	return s.withClientsPaused(ctx, []*Report{r}, false, func(ctx context.Context, pause *clientPause) error {
 		groups, err := s.groups(ctx, []string{r.Topic})
@@ -292,8 +298,8 @@ func (s *Session) unlevel(ctx context.Context, r *Report) error {
 		if len(r.Obstacles) > 0 {
 			return nil
 		}
-		// Consumers at the brokers have committed the brokers' leader epochs. Through Lockstep, these epochs would look like a log
-		// truncation, so commit the offsets again without an epoch.
+		// Consumers that bypassed Lockstep have committed the brokers' leader epochs. Lockstep shows different epochs, so these consumers
+		// would conclude that the log was truncated. To prevent that, commit the offsets again without an epoch.
 		var commits []pendingCommit
 		for _, g := range r.groups {
 			c := pendingCommit{group: g}

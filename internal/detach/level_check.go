@@ -17,9 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// PartitionWait describes a detached partition that isn't ready yet for applications that store their own offsets. The detach has made the
-// partition's offsets jump forward. An offset that was stored before the jump would be wrong at the brokers, so these applications must
-// stay on Lockstep for now.
+// PartitionWait describes a detached partition for which applications that store their own offsets must stay on Lockstep for now. The
+// brokers number the records from before the detach differently than Lockstep does. An application may still have stored the offset of such
+// a record, and would resume at the wrong record without Lockstep.
 type PartitionWait struct {
 	Partition int32 `json:"partition"`
 	// NeedsRecord means that no record has been written to the partition since the detach made its offsets jump.
@@ -30,7 +30,8 @@ type PartitionWait struct {
 	Instances []string `json:"instances,omitempty"`
 }
 
-// checkLevel finds the obstacles for a topic that is to keep its offsets.
+// checkLevel checks whether a topic can be detached while its clients keep running. It adds each problem that prevents such a detach to
+// r.Obstacles.
 func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Partition, conf configs) error {
 	if s.o.Translate || s.o.Rewrite {
 		r.addObstacle("a detach with the same offsets has begun: finish it, or run %s first", problem.Run("detach --undo --topic", r.Topic))
@@ -46,7 +47,8 @@ func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Par
 			return nil
 		}
 	}
-	r.Groups = []Translation{} // ignore the translations that an interrupted command has stored
+	// Discard the converted group offsets that an interrupted detach has stored, because they are computed again from the current commits.
+	r.Groups = []Translation{}
 	if err := s.scanAll(ctx, r, parts, r.planTranslations(r.groups), conf); err != nil {
 		return err
 	}
@@ -57,7 +59,9 @@ func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Par
 	if err := s.checkPrefixes(ctx, r); err != nil {
 		return err
 	}
-	// Ignore Lockstep's extra record header. An unknown header harms no consumer, and otherwise every compacted topic would need a rewrite.
+	// Ignore the records whose only difference is protocol.DeltaHeader. The mirror adds this header to batches with gaps between their
+	// offsets, as compaction leaves them. An unknown header harms no consumer, and otherwise every compacted topic would need `detach
+	// --rewrite`.
 	for _, found := range r.scans {
 		found.differences = slices.DeleteFunc(slices.Clone(found.differences), func(d Difference) bool { return d.Kind == Header })
 	}
@@ -67,8 +71,8 @@ func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Par
 	return s.checkRights(ctx, r, false)
 }
 
-// checkDetached checks a topic that has already been detached with the same offsets, to find out which clients can't move to the brokers
-// yet.
+// checkDetached finds the clients that can't bypass Lockstep yet, for a topic that has already been detached while its clients kept
+// running.
 func (s *Session) checkDetached(ctx context.Context, r *Report) error {
 	if r.Unfinished {
 		s.checkInstances(r)
@@ -76,11 +80,11 @@ func (s *Session) checkDetached(ctx context.Context, r *Report) error {
 	return s.findWaits(ctx, r)
 }
 
-// findWaits sets r.Waits and r.GroupWaits. They concern the partitions in which the records from before the detach have different offsets
-// at the brokers.
+// findWaits finds the applications and groups that can't bypass Lockstep yet after a detach, and lists them in r.Waits and r.GroupWaits. It
+// checks only the partitions in which the brokers number the records from before the detach differently than Lockstep does.
 //
-// An application stores the offset after the last record that it has read or written. So its stored offset can be valid at the brokers only
-// if a record has been written since the detach.
+// An application stores the offset after the last record that it has read or written. That offset is valid at the brokers only if the
+// record is newer than the detach. So a partition is not ready until it has received a record since the detach.
 func (s *Session) findWaits(ctx context.Context, r *Report) error {
 	r.findGroupWaitsSameOffsets()
 	census := clientnote.All(s.view, time.Now())
@@ -133,7 +137,8 @@ func (l *log) writtenSince(ctx context.Context, from int64) (bool, error) {
 	return false, err
 }
 
-// checkUnlevel adds the obstacles for undoing a detach with the same offsets.
+// checkUnlevel checks whether a detach can be undone, for a topic that was detached while its clients kept running. It adds each problem
+// that prevents the undo to r.Obstacles.
 func (s *Session) checkUnlevel(r *Report) {
 	if r.State != ledger.Detached {
 		return

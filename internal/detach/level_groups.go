@@ -24,11 +24,11 @@ type pendingCommit struct {
 	offsets kadm.Offsets
 }
 
-// planCommits reads the groups' offsets, and returns the commits that the detach must make. It stores each old offset and its translation
-// in the ledger.
+// planCommits converts the groups' committed offsets from Lockstep's numbering to the brokers' numbering. It stores both forms of each
+// offset in the ledger, and returns the commits that put the converted offsets into effect.
 //
-// If a topic is already detached, planCommits uses the stored translations. Only an offset that still equals the stored old offset is
-// changed, because any other offset was committed after the detach.
+// If a topic is already detached, planCommits uses the offsets that are stored in the ledger. It then replaces only a commit that still has
+// the unconverted offset, because any other offset was committed after the detach.
 func (h *clientPause) planCommits(ctx context.Context, same map[string][]int64) ([]pendingCommit, error) {
 	s := h.s
 	groups, err := s.groups(ctx, slices.Sorted(maps.Keys(same)))
@@ -94,8 +94,8 @@ func needsCommit(committed kadm.Offset, o *Offset) bool {
 	return committed.LeaderEpoch >= 0 && committed.LeaderEpoch == o.OldEpoch
 }
 
-// translateOffsets translates each group's committed offsets in a topic to the brokers' offsets. It must be called after levelLogs has made
-// the topic's offsets jump forward.
+// translateOffsets converts each group's committed offsets in a topic from Lockstep's numbering to the brokers' numbering. It must be
+// called after levelLogs, which makes the two numberings equal for new records.
 func (s *Session) translateOffsets(ctx context.Context, topic string, groups []group, d ledger.Detachment) ([]Translation, error) {
 	plan := Report{Groups: []Translation{}}
 	var all []*Offset
@@ -118,7 +118,8 @@ func (s *Session) translateOffsets(ctx context.Context, topic string, groups []g
 	})
 }
 
-// deleteTranslations deletes the groups' old and new offsets in the paused topics from the ledger.
+// deleteTranslations deletes the ledger notes that list each group's offsets from before and after the detach. It does so for every topic
+// in h.reports.
 func (h *clientPause) deleteTranslations(ctx context.Context) error {
 	var notes []*ledger.Note
 	for _, r := range h.reports {
@@ -136,10 +137,10 @@ func (h *clientPause) deleteTranslations(ctx context.Context) error {
 // maxGroupsPerTxn limits the number of groups in one transaction, so that a command that runs out of time has still made progress.
 const maxGroupsPerTxn = 50
 
-// commitLevelled commits the groups' new offsets, and waits until they are in effect.
+// commitLevelled commits offsets on behalf of groups during a detach or its undo, and waits until the commits are in effect.
 //
-// It also commits for groups with running members, because members never commit again in a partition that gets no records. The old commit's
-// leader epoch would then stall the members when they move to the brokers.
+// It commits even for groups with running members, because members never commit again in a partition that gets no records. Otherwise their
+// last commit would keep Lockstep's leader epoch, which would stall them once they bypass Lockstep.
 //
 // name becomes part of the transactional id, so commands that run concurrently on different topics must pass different names.
 func (s *Session) commitLevelled(ctx context.Context, name string, commits []pendingCommit) error {

@@ -15,8 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
 )
 
-// A topic that keeps its offsets must also keep its log start offset, so the brokers must delete the records below it. But these may be the
-// last copies of records that the source has lost. So the operator must consent, unless the records are of no value to anybody.
+// The destination's brokers may still have records below the log start offset that clients see. If a topic is detached while its clients
+// keep running, that log start offset must not change, so the brokers must delete these records. But the source no longer has them, so they
+// may be the last copies. The operator must therefore consent, unless the records are of no value to anybody.
 
 // hiddenPrefix describes the records at the beginning of a broker's log that lie below the log start offset that clients see. They are left
 // over from the fill, or the source has deleted them. A detach uses it to decide whether to delete these records, which the brokers would
@@ -38,7 +39,9 @@ func (l *log) findPrefix(ctx context.Context, conf configs) (f hiddenPrefix, _ e
 	if ms, err := strconv.ParseInt(conf.get("retention.ms"), 10, 64); err == nil && ms >= 0 && conf.hasPolicy("delete") {
 		expired = time.Now().UnixMilli() - ms
 	}
-	var last int64 // the previous batch's unexpired records, which are counted only if another batch follows
+	// last is the number of unexpired records in the previous batch. It is added to f.unexpired only if another batch follows, because it
+	// is normal that one deleted batch remains.
+	var last int64
 	t := l.newTableBuilder(func(Row) error { return nil })
 	err := l.each(ctx, l.Log.Open().PStart, false, func(b batch) error {
 		first := max(b.P, l.start)
@@ -100,9 +103,10 @@ func (l *log) scanAfterPrefix(ctx context.Context, offsets []*Offset, conf confi
 	if err != nil {
 		return nil, err
 	}
-	// The source has deleted f.unexpired records before they reached retention.ms. Deleting their copies normally needs the operator's
-	// consent. But retention.bytes deletes young records too, and the two clusters end their segments at different offsets. So if the rest
-	// of the log reaches half of retention.bytes, assume that retention has deleted the records.
+	// f.unexpired counts the records that the source has deleted although they were younger than retention.ms. Deleting their copies needs
+	// the operator's consent, unless retention.bytes explains the deletion. Assume that it does if the rest of the log reaches half of
+	// retention.bytes. The test is this loose because retention deletes whole segments, and the two clusters end their segments at
+	// different offsets.
 	limit, err := strconv.ParseInt(conf.get("retention.bytes"), 10, 64)
 	sizeLimited := err == nil && limit >= 0 && conf.hasPolicy("delete")
 	if sizeLimited && found.bytes-f.bytes >= limit/2 {
@@ -112,8 +116,8 @@ func (l *log) scanAfterPrefix(ctx context.Context, offsets []*Offset, conf confi
 	return found, nil
 }
 
-// checkPrefixes adds an obstacle if the detach would make records readable again that the source has deleted. It also adds an obstacle if
-// the detach must delete records, and Lockstep's user lacks the right to do so.
+// checkPrefixes refuses the detach, in r.Obstacles, in two cases. First, the source has deleted some records, and the detach would make
+// their copies readable again. Second, the detach must delete records, and Lockstep's user lacks the right to do so.
 func (s *Session) checkPrefixes(ctx context.Context, r *Report) error {
 	wouldReappear := func(found *logScan) bool { return found.prefix.unexpired > 0 && !found.prefix.willDelete }
 	if i := slices.IndexFunc(r.scans, wouldReappear); i >= 0 && !s.o.AsIs {
@@ -131,8 +135,8 @@ func (s *Session) checkPrefixes(ctx context.Context, r *Report) error {
 	return err
 }
 
-// deletePrefixes deletes the records below the log start offset that clients see. It runs before the detach changes the topic's offsets, so
-// that a repeated command can still find and delete any remaining records.
+// deletePrefixes deletes the records below the log start offset that clients see. It runs as the first step of a detach. A repeated command
+// doesn't read the log of a topic that is already detached, and so would not find any remaining records.
 func (s *Session) deletePrefixes(ctx context.Context, r *Report) error {
 	return inParallel(ctx, r.scans, func(ctx context.Context, _ int, l *logScan) error {
 		if !l.prefix.willDelete {
@@ -140,7 +144,8 @@ func (s *Session) deletePrefixes(ctx context.Context, r *Report) error {
 		}
 		s.reportProgress("%s: deleting what lies in front of the log's start", l)
 		if l.prefix.records > 0 && l.firstVisibleV > l.Log.Start {
-			// The log start offset lies in a hole. Store it in the ledger, or the deletion would move it to the next record.
+			// The log start offset that clients see lies in a hole. Store that offset in the ledger first. Otherwise the deletion would
+			// raise the log start offset to the first record after the hole.
 			if err := s.writer.PutNotes(ctx, trimnote.Subject.New(l.Key(), trimnote.Of(l.PartitionState, l.Log.Start, l.prefix.end))); err != nil {
 				return err
 			}

@@ -66,7 +66,8 @@ func (s *Session) withClientsPaused(
 	}))
 }
 
-// takeOver stores in the ledger that this session is the command that works on the topics, and waits for the instances to acknowledge that.
+// takeOver stores this run's id in the ledger entry of each topic's detach, so that any earlier run of `lockstep detach` gives up. It then
+// waits for the instances to acknowledge the entries.
 func (h *clientPause) takeOver(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
@@ -120,8 +121,8 @@ func (h *clientPause) putNotes(ctx context.Context, notes []*ledger.Note) error 
 	return h.s.writer.PutNotes(ctx, notes...)
 }
 
-// awaitInstances waits until each instance that may serve clients has acknowledged the topics' detach states. The instances must also
-// acknowledge the partition states that were stored in the ledger during the pause.
+// awaitInstances waits until each instance that may serve clients has acknowledged what the detach has stored in the ledger. That covers
+// each topic's detach note, and the partition states that were stored while the detach made clients wait.
 func (h *clientPause) awaitInstances(ctx context.Context) error {
 	view, err := h.s.view.Sync(ctx, time.Now()) // an instance may have just registered
 	if err != nil {

@@ -114,8 +114,8 @@ func (l *log) listOffset(ctx context.Context, m logread.OffsetSpec, into *int64)
 	return err
 }
 
-// checkNoLoss fails if an unclean leader election has removed records, and no instance has corrected the ledger yet (H4). Only records from
-// before the log's newest span count. That span is the range of the log to which clients now write.
+// checkNoLoss fails if an unclean leader election has removed records, and no instance has corrected the ledger yet (H4). The ledger stores
+// the broker's offset at which clients' current writes begin. checkNoLoss checks only that the broker still has the log up to that offset.
 func (l *log) checkNoLoss(ctx context.Context) error {
 	span := l.Log.Open()
 	kept := l.end
@@ -149,15 +149,16 @@ func (b batch) visible() bool { return b.visibility == epoch.Live }
 
 // asClientsSee returns a visible batch with the offsets and the leader epoch that the proxy gives it. It may change b's bytes.
 func (b batch) asClientsSee(r *protocol.Recoder) (protocol.Batch, error) {
-	out, _, err := logread.Restore(r, b.Batch, b.V, b.Epoch) // the second result is not needed, because only the records are compared
+	// The ignored result concerns only the timestamp type, which a detach doesn't compare.
+	out, _, err := logread.Restore(r, b.Batch, b.V, b.Epoch)
 	return out, err
 }
 
 // each calls f for each batch from the log's start up to the broker's offset end. If committed is set, end must not exceed the last stable
 // offset.
 func (l *log) each(ctx context.Context, end int64, committed bool, f func(batch) error) error {
-	// Tolerate missing offsets in the part of the log that is no longer written to. The mirror has already checked those batches, so only
-	// the log cleaner can have made a gap.
+	// Tolerate gaps between the batches that lie before the ledger's newest range of the log (Log.Open). The mirror has already checked
+	// those batches, so only the log cleaner can have made a gap.
 	walker := l.Log.Walk(0, false).Lenient(l.Log.Open().PStart)
 	return logread.Each(l.start, end, func(at int64) (logread.Chunk, error) {
 		c, err := l.read(ctx, at, end, committed)

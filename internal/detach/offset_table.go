@@ -19,11 +19,12 @@ type Row struct {
 	Step     int64 // Step is 1, or 0 if the old offsets are a hole. All offsets of a hole translate to the next record's offset.
 }
 
-// Translate returns the brokers' offset for an old offset that the row covers.
+// Translate converts an offset that clients saw before the detach to the brokers' offset. The offset must lie between r.From and r.To.
 func (r Row) Translate(old int64) int64 { return r.New + r.Step*(old-r.From) }
 
-// tableBuilder builds the table that translates the offsets that clients saw through Lockstep to the brokers' offsets. It is given a log's
-// batches in order, and emits rows that cover every offset from 0 on. It keeps only one row in memory.
+// tableBuilder builds a partition's translation table for a detach. The table maps each offset that clients saw through Lockstep to the
+// brokers' offset. The builder is given a log's batches in order, and emits rows that cover every offset from 0 on. It keeps only one row
+// in memory.
 type tableBuilder struct {
 	*log
 	recoder *protocol.Recoder
@@ -35,8 +36,8 @@ func (l *log) newTableBuilder(emit func(Row) error) *tableBuilder {
 	return &tableBuilder{log: l, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), emit: emit, row: Row{To: -1}}
 }
 
-// addBatch adds a batch's offsets to the table. It returns how many of the batch's offsets still exist at the brokers, but lie below the
-// log start offset that clients see.
+// addBatch adds a batch to the table that maps clients' offsets to the brokers' offsets. It returns how many of the batch's offsets still
+// exist at the brokers, but lie below the log start offset that clients see.
 func (t *tableBuilder) addBatch(b batch) (below int64, err error) {
 	if !b.visible() || b.P >= t.Log.Open().PStart {
 		return 0, nil
@@ -71,14 +72,14 @@ func (t *tableBuilder) addRow(r Row) error {
 	return nil
 }
 
-// finish adds the row for the part of the log to which clients now write, and emits the remaining rows. That row has no upper limit,
-// because producers may still write.
+// finish completes the table that maps clients' offsets to the brokers' offsets, and emits its last rows. The final row covers the part of
+// the log to which clients now write. That row has no upper limit, because producers may still write.
 func (t *tableBuilder) finish() error {
 	p := max(t.Log.Open().PStart, t.start)
 	open := Row{From: t.Log.NativeEnd(p), To: math.MaxInt64, New: p, Step: 1}
 	if d := t.s.view.Detachment(t.Topic); d.InJump(t.Partition, &t.Log, t.Log.Open().VStart-1) {
-		// The detach has made clients' offsets jump forward. The log's end offset from before the jump translates to the first offset after
-		// the jump. All higher offsets are already the brokers' offsets.
+		// The detach has skipped a range of clients' offsets, so that they caught up with the brokers' offsets. The log's former end offset
+		// maps to the first offset after the skipped range. Every offset above the former end maps to itself.
 		end := d.JumpStarts[t.Partition]
 		if err := t.addRow(Row{From: end, To: end, New: p}); err != nil {
 			return err
@@ -109,7 +110,8 @@ func (s *Session) Table(ctx context.Context, topic string, partition int32, f fu
 	return l.table(ctx, f)
 }
 
-// Translate returns the brokers' offset for one old offset of a detached partition.
+// Translate converts one offset of a detached partition. old is the offset as clients saw it through Lockstep before the detach, and the
+// result is the brokers' offset.
 func (s *Session) Translate(ctx context.Context, topic string, partition int32, old int64) (at int64, err error) {
 	l, err := s.openDetached(ctx, topic, partition)
 	if err != nil {

@@ -24,8 +24,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// No Kafka request can lower a log's offsets, so a copy gets the source's offsets back only as a new topic. The mirror creates the topic
-// again when it finds the copy deleted. This file deletes a copy, after checking that the source has everything that the copy has.
+// A copy's records can end up at higher offsets on the destination's brokers than on the source. No Kafka request can lower a log's
+// offsets, so the only cure is a new topic. The mirror creates the topic again when it finds the copy deleted. This file deletes a copy,
+// after checking that the source has everything that the copy has.
 
 // Recopy is the result of `lockstep recopy` for one topic. It says whether the topic's copy was deleted so that it is mirrored again, or
 // what prevented the deletion.
@@ -52,7 +53,8 @@ func (s *Session) Shifted(p *ledger.Partition) bool {
 	return s.view.Fill(p.Topic, p.Partition).Shifted(p) && p.Record.State != epoch.StateStopped
 }
 
-// Recopy deletes the copies of the topics, so that they are mirrored again. It doesn't delete a topic that has an obstacle.
+// Recopy deletes the copies of the topics, so that they are mirrored again. If a check fails for a topic, Recopy keeps that copy, and gives
+// the reason in the topic's result.
 func (s *Session) Recopy(ctx context.Context, o RecopyOptions, topics ...string) ([]*Recopy, error) {
 	var groups map[string][]group
 	if !o.DiscardLocal {
@@ -91,7 +93,8 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 			return errors.Join(errHidden, errReaders)
 		}
 	}
-	// Reading the logs can take long, so the source and the ledger are checked only afterwards.
+	// Check only now that the source still has the copy's records, and that no failover has begun. Reading the logs above can take long, so
+	// an earlier check could be outdated.
 	starts, err := sourceStarts(ctx, cl, parts)
 	if err != nil {
 		return err
@@ -199,7 +202,7 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 // logStartWait is how long a recopy waits for the mirror to advance the copy's log start offset to the source's.
 const logStartWait = 10 * time.Second
 
-// checkOlderRecords returns an obstacle if the copy shows records that the source has deleted.
+// checkOlderRecords returns a message that refuses the recopy if the copy still shows records that the source has deleted.
 func (s *Session) checkOlderRecords(ctx context.Context, topic string, starts ask.ListedOffsets) []string {
 	ctx, cancel := context.WithTimeout(ctx, logStartWait)
 	defer cancel()
@@ -237,8 +240,8 @@ func (s *Session) checkDivergedRecords(ctx context.Context, r *Recopy, parts []*
 		if err != nil {
 			return fmt.Errorf("%s: %w", l, err)
 		}
-		// Read the partition's state from the ledger again, because the mirror is still running. The state lists all leader epochs below
-		// l.end only if it was read after l.end.
+		// Read the partition's state from the ledger again, because the mirror is still running. The state that was read earlier may lack
+		// the leader epochs of the batches that have been mirrored since.
 		if now := s.view.Partition(topic, p.Partition); now != nil && now.Record != nil && now.Log.Open() != nil {
 			l.PartitionState = now.Record
 		}
@@ -261,16 +264,17 @@ func (s *Session) checkDivergedRecords(ctx context.Context, r *Recopy, parts []*
 		plural.Of(all, "hidden record"), problem.Run("diverged export --topic", topic))}, err
 }
 
-// checkCopyReaders returns an obstacle for each group that consumes the copy instead of the source. The mirror would not restore such a
-// group's offsets.
+// checkCopyReaders returns a message that refuses the recopy for each group that consumes the copy instead of the source. Deleting the copy
+// also deletes such a group's offsets, and the mirror would not restore them.
 func checkCopyReaders(ctx context.Context, source *kadm.Client, topic string, groups []group) (obstacles []string, _ error) {
 	for _, g := range groups {
 		onSource, err := hasOffsets(ctx, source, g, topic)
 		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 			return obstacles, fmt.Errorf("read the source's offsets of group %s: %w", problem.Quoted(g.Group), err)
 		}
-		// The mirror restores only offsets that the source has. So a group would lose its position if it has members on the destination, or
-		// if it has no offsets for the topic on the source.
+		// Deleting the copy deletes the group's offsets, and the mirror restores only the offsets that the source has. The group would lose
+		// its position in two cases. It has members on the destination, which commit there and not on the source. Or it has no offsets for
+		// the topic on the source.
 		hasMembers := g.State != "Empty" && g.State != "Dead"
 		if hasMembers || !onSource {
 			obstacles = append(obstacles,

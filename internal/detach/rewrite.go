@@ -15,14 +15,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Kafka can't rename a topic, and deleting a topic also deletes its id and its groups' offsets. So a rewrite appends a clean copy of the
-// visible records to the same partition, and then deletes everything before the copy. In the picture, "old" is the old log with its hidden
-// records, and "native" is the range that clients write to:
+// `lockstep detach --rewrite` removes the hidden records from a partition. It can't use a new topic: Kafka can't rename a topic, and
+// deleting a topic also deletes its id and its groups' offsets. So a rewrite works within the same partition, in three steps:
 //
-//	before    │ old    │ native │
-//	copied    │ old    │ native │ copy │          the copy is still hidden, by the stamps in its headers
-//	stored    │ hidden          │ copy │ native   one ledger write
-//	trimmed                     │ copy │ native
+//  1. It appends a copy of the visible records to the log. Clients don't see this copy yet.
+//  2. One ledger write hides the old log and shows the copy. Clients' new writes go after the copy.
+//  3. It deletes everything before the copy.
 //
 // After every step, the partition is an ordinary mirrored partition, in which clients see the old offsets and epochs. So a rewrite can be
 // interrupted, and a detach can be undone after a rewrite.
@@ -38,8 +36,9 @@ type rewriteJob struct {
 	overridesReverted bool
 }
 
-// rewrite rewrites a topic that is closed at the proxies. The topic's detach step goes through Rewriting to Detaching. If undoing is set,
-// rewrite does only the work that an undo needs.
+// rewrite replaces each log of a topic with a copy that has no hidden records. The proxies must already refuse reads and offset commits for
+// the topic. The topic's step in the ledger is Rewriting during the work, and Detaching afterwards. If undoing is set, rewrite does only
+// the work that an undo needs.
 func (s *Session) rewrite(ctx context.Context, topic string, undoing bool) error {
 	original := s.view.Detachment(topic).Configs
 	now, err := s.configs(ctx, topic)
@@ -64,10 +63,10 @@ func (s *Session) rewrite(ctx context.Context, topic string, undoing bool) error
 		}
 	}
 	job.original = original
-	// In a compacted topic, even an undo must finish the copy. Otherwise the log cleaner would keep the unfinished copy's hidden records,
-	// and remove the visible records (H1).
+	// A rewrite appends hidden duplicates of the visible records. In a compacted topic, even an undo must finish the rewrite. The log
+	// cleaner keeps the last record of each key, so it would otherwise keep the hidden duplicates and remove the visible records (H1).
 	if _, compacted := original["cleanup.policy"]; (!undoing || compacted) && !s.onlyConfigsLeft(ctx, job) {
-		// Try at most three times, because each failed try leaves a hidden copy on the disk.
+		// Try at most three times, because each failed try leaves hidden duplicates of the log's records on the brokers' disks.
 		err := s.rewriteAll(ctx, job)
 		for try := 1; errors.Is(err, errDisturbed) && try < 3 && ctx.Err() == nil; try++ {
 			s.reportProgress("%s: trying again, because %v", topic, err)
@@ -117,7 +116,8 @@ func (s *Session) rewriteAll(ctx context.Context, job rewriteJob) error {
 	return cmp.Or(failures...)
 }
 
-// prepareCopy prepares a partition for its rewrite, and returns the copier. It returns nil if the partition needs no copy.
+// prepareCopy prepares to remove a partition's hidden records for `detach --rewrite`. It returns a copier, which will append the visible
+// records to the same log again. It returns nil if the records need not be appended again.
 func (s *Session) prepareCopy(ctx context.Context, job rewriteJob, partition int32) (*copier, error) {
 	var l *log
 	err := retry(ctx, func() (err error) {
@@ -157,8 +157,8 @@ func (s *Session) prepareCopy(ctx context.Context, job rewriteJob, partition int
 		}
 		return nil, l.trim(ctx, found.firstVisibleP)
 	}
-	// This request deletes nothing. Its success shows that Lockstep's user may delete records, and that the leader has switched compaction
-	// off.
+	// This DeleteRecords request deletes nothing. Its success shows that Lockstep's user may delete records. Brokers refuse the request for
+	// a topic that is only compacted, so success also shows that the leader has switched compaction off.
 	if err := l.trim(ctx, l.start); err != nil {
 		return nil, err
 	}
@@ -172,7 +172,8 @@ func (s *Session) prepareCopy(ctx context.Context, job rewriteJob, partition int
 	return c, c.pad(ctx)
 }
 
-// replace appends the copy and verifies it. It then makes the copy visible in place of the old log.
+// replace appends a copy of the partition's visible records to the same partition, and verifies the copy. It then makes the copy visible in
+// place of the old log.
 func (c *copier) replace(ctx context.Context) error {
 	c.s.reportProgress("%s: copying", c)
 	if err := c.withAppender(ctx, func(a *appender) error { return c.copy(ctx, a) }); err != nil {
@@ -190,7 +191,8 @@ func (c *copier) replace(ctx context.Context) error {
 	return c.trim(ctx, c.span.PStart)
 }
 
-// store writes next to the ledger, as the partition's mapping from the broker's offsets to the offsets that clients see.
+// store saves a new offset mapping for the partition in the ledger. The mapping, next, converts the broker's offsets to the offsets that
+// clients see.
 func (l *log) store(ctx context.Context, next *epoch.Log) error {
 	s := l.s
 	note := ledger.RewrittenNote.New(l.Key(), ledger.RewrittenLog{Lineage: l.Lineage, Gen: l.Log.LastGen})
@@ -205,8 +207,9 @@ func (l *log) store(ctx context.Context, next *epoch.Log) error {
 		if err := s.checkNotTakenOver(ctx, l.Topic); err != nil {
 			return err
 		}
-		// Acquire the ledger partition, so that this command can write to it. After a migration, it might have no owner. If an instance
-		// does own it, Kafka fences that instance, which then acquires the partition again (M19).
+		// Acquire the ledger partition, so that `lockstep detach` can write to it. The write can't be left to an instance, because the
+		// ledger partition might have no owner once the clients have migrated. If an instance owns it, Kafka fences that instance, which
+		// then acquires the partition again (M19).
 		if err := s.writer.Acquire(ctx, ledger.PartitionOf(l.Topic, l.Partition)); err != nil {
 			return err
 		}
@@ -226,7 +229,7 @@ func (l *log) store(ctx context.Context, next *epoch.Log) error {
 	})
 }
 
-// trim deletes the records below the given offset of the broker.
+// trim deletes the partition's records below an offset. The offset is in the broker's numbering, not in the numbering that clients see.
 func (l *log) trim(ctx context.Context, below int64) error {
 	var at kadm.Offsets
 	at.AddOffset(l.Topic, l.Partition, below, -1)
@@ -237,7 +240,7 @@ func (l *log) trim(ctx context.Context, below int64) error {
 		responses, err := l.s.adm.DeleteRecords(ctx, at)
 		err = errors.Join(err, responses.Error())
 		if errors.Is(err, kerr.PolicyViolation) {
-			return retriableError{err} // the leader has not applied the new cleanup.policy yet
+			return retriableError{err} // The rewrite has set cleanup.policy to delete, but the leader has not applied that yet.
 		}
 		return err
 	})

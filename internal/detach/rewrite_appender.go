@@ -16,24 +16,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A Produce request has only one batch for a partition, and each hole in the log begins a new batch. So a rewrite would be too slow if it
-// waited for each response, or for the replicas. It therefore pipelines its requests on one connection, with acks=1. Occasionally, and at
-// the end, it sends a batch with acks=all, which also confirms all earlier batches. Any failure in between changes a base offset or a
-// leader epoch, and the copy is then not used.
+// `lockstep detach --rewrite` appends a partition's visible records to the same partition again. A Produce request has only one batch for a
+// partition, and each hole in the log begins a new batch. So waiting for each response, or for the replicas, would be too slow. This file
+// therefore pipelines the requests on one connection, with acks=1. Occasionally, and at the end, it sends a batch with acks=all, which also
+// confirms all earlier batches. If an earlier batch was lost, a later batch lands at an unexpected offset or leader epoch. The appended
+// records then stay hidden.
 const (
 	maxInFlight          = 64       // requests that may be waiting for a response
 	maxUnreplicatedBytes = 16 << 20 // bytes that may be sent between two requests with acks=all
 )
 
-// appender is a pipelining producer that writes the copy when a detach rewrites a partition. It checks that each batch lands directly after
-// the previous batch.
+// appender is a pipelining producer for `lockstep detach --rewrite`, which appends a partition's visible records to the same partition
+// again. It checks that each batch lands directly after the previous batch.
 type appender struct {
 	*log
 	cl      *kgo.Client
 	sent    sentHook
 	results []chan error // one channel for each request in flight, oldest first
 
-	pending       protocol.Batch // the newest batch; it is not sent yet, because the last batch needs acks=all
+	// pending is the batch that was added most recently. It is not sent yet, because it may turn out to be the final batch, which needs
+	// acks=all.
+	pending       protocol.Batch
 	pendingOffset int64
 	bytes         int // bytes sent since the last request with acks=all
 }
@@ -67,7 +70,7 @@ func (l *log) withAppender(ctx context.Context, f func(*appender) error) (err er
 	return err
 }
 
-// add queues a batch that must land at the broker's offset at. It keeps a reference to b.
+// add queues a batch, and keeps a reference to it. The last parameter is the broker's offset at which the batch must land.
 func (a *appender) add(ctx context.Context, b protocol.Batch, at int64) (err error) {
 	a.bytes += len(a.pending)
 	switch {
@@ -121,7 +124,8 @@ func (a *appender) await(maxLeft int) error {
 	return nil
 }
 
-// confirm waits for all requests in flight, and then sends the pending batch with acks=all.
+// confirm makes sure that all batches so far are replicated. It waits for the requests in flight, which have only acks=1. It then sends the
+// one unsent batch with acks=all, so that the response covers the earlier batches too.
 func (a *appender) confirm(ctx context.Context) (err error) {
 	for len(a.results) > 0 {
 		failed := a.await(0)
@@ -137,7 +141,8 @@ func (a *appender) confirm(ctx context.Context) (err error) {
 	return a.produce(ctx, a.broker(), a.pending, a.pendingOffset)
 }
 
-// produce sends one batch. The acks setting comes from the client that leader belongs to.
+// produce sends one batch to the given broker. Each kgo.Broker belongs to a kgo.Client, and that client's acks setting applies to the
+// request.
 func (a *appender) produce(ctx context.Context, leader *kgo.Broker, b protocol.Batch, at int64) error {
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = -1

@@ -63,26 +63,28 @@ func configOverrides() map[string]string {
 	}
 }
 
-// isOptional reports whether a rewrite is still correct without overriding a config. At worst, the broker then refuses a timestamp from the
-// future, or a batch that it has recompressed. That makes the copy fail, but damages nothing.
+// isOptional reports whether `detach --rewrite` is still correct if it can't override the topic config with the given key. At worst, the
+// broker then refuses a timestamp from the future, or a batch that it has recompressed. That makes the command fail, but damages nothing.
 func isOptional(key string) bool {
 	return key == "segment.bytes" || key == "message.timestamp.after.max.ms" || key == "compression.type"
 }
 
-// emptyValue represents a topic config that is set to the empty string, because "" means that the config is not set. The difference
-// matters: an empty cleanup.policy keeps records for ever, and the default doesn't. Brokers trim config values, so an earlier release
-// restores this value correctly too.
+// emptyValue is a single space. In the ledger's list of a topic's original configs, it stands for a config that was set to the empty
+// string. That list uses "" for a config that was not set. The difference matters: an empty cleanup.policy keeps records for ever, and the
+// default doesn't. If an earlier release restores the space unchanged, the result is still right, because brokers trim config values.
 const emptyValue = " "
 
-// originalConfigs returns the topic's own values of the configs that a rewrite will override. It has the brokers validate both the
-// overrides and their reversal. It leaves out the optional configs that the brokers refuse.
+// originalConfigs returns the topic's own values of the configs that `detach --rewrite` will override. It has the brokers validate both the
+// overrides and their reversal. If the brokers refuse an override that the command can do without (see isOptional), that config is left
+// out.
 func (s *Session) originalConfigs(ctx context.Context, topic string, now configs) (map[string]string, error) {
 	needed := map[string]string{}
 	wanted := map[string]string{}
 	own := map[string]string{}
 	for key, override := range configOverrides() {
 		c, known := now[key]
-		// retention.ms is always listed, so that the result is never empty.
+		// Always list retention.ms, so that the result is never empty. The result is stored in the ledger, where an empty list means that
+		// the rewrite has not begun.
 		if key != "retention.ms" && (!known || now.get(key) == override) {
 			continue
 		}
@@ -109,14 +111,15 @@ func (s *Session) originalConfigs(ctx context.Context, topic string, now configs
 	return granted, nil
 }
 
-// canPad reports whether the topic has small segments during a rewrite. The rewrite needs them to force the start of a new segment (see
-// copier.pad). original holds the configs that the rewrite overrides.
+// canPad reports whether the topic has a small segment.bytes during `detach --rewrite`. Only then can the command write enough padding to
+// make the brokers begin a new segment (copier.pad gives the reason). original holds the configs that the command overrides.
 func (c configs) canPad(original map[string]string) bool {
 	_, changed := original["segment.bytes"]
 	return changed || c.get("segment.bytes") == strconv.Itoa(smallSegment)
 }
 
-// revertedKeys returns the sorted names of the configs that a rewrite has overridden, but that no longer have the overriding value.
+// revertedKeys returns the sorted names of the topic configs that `detach --rewrite` has overridden, and that somebody has changed again
+// since.
 func (c configs) revertedKeys(original map[string]string) (keys []string) {
 	for key, override := range configOverrides() {
 		if _, changed := original[key]; changed && key != "segment.bytes" && c.get(key) != override {
@@ -127,15 +130,17 @@ func (c configs) revertedKeys(original map[string]string) (keys []string) {
 	return keys
 }
 
-// overrideCheckInterval is how often a rewrite checks its config overrides. It is well below the 15 s for which an idle log cleaner sleeps
-// by default.
+// overrideCheckInterval is how often `detach --rewrite` checks that retention and compaction are still switched off for the topic. An idle
+// log cleaner sleeps for 15 s by default. The interval is much shorter, so that a changed config is usually corrected before the cleaner
+// wakes up.
 const overrideCheckInterval = time.Second
 
-// keepOverrides sets the rewrite's config overrides again whenever somebody reverts them, until the returned function is called. That makes
-// it unlikely that retention or compaction removes records during the rewrite. A loss is detected only by the comparison with the records
-// from before the rewrite (see firstTry).
+// keepOverrides guards the topic configs that `detach --rewrite` has overridden, until the returned function is called. It sets them again
+// whenever somebody reverts them. That makes it unlikely that retention or compaction removes records meanwhile. keepOverrides doesn't
+// detect such a loss: only the checksum that was taken beforehand does (see firstTry).
 func (s *Session) keepOverrides(ctx context.Context, topic string, original map[string]string) (end func()) {
-	// done is not a context, because a cancelled request could still take effect after the configs are restored.
+	// Use a channel to end the goroutine, and not a context. Cancelling a context would abandon a config request in flight, which could
+	// then take effect after the original configs are restored.
 	done := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -190,7 +195,8 @@ func alter(ctx context.Context, send alterFunc, topic string, changes []kadm.Alt
 	return err
 }
 
-// setConfigs sets the given keys to their values in one request.
+// setConfigs changes a topic's configs in one request. keys names the configs to change, and the values in that map are ignored. The new
+// value of each config comes from the map values.
 func (s *Session) setConfigs(ctx context.Context, topic string, keys, values map[string]string) error {
 	if err := s.checkNotTakenOver(ctx, topic); err != nil {
 		return err
@@ -208,8 +214,9 @@ func (s *Session) restoreConfigs(ctx context.Context, topic string, original map
 	if !brokerprobe.Refused(err) {
 		return err
 	}
-	// Confluent Cloud lets cleanup.policy change from delete to compact,delete only by way of compact. The validation before the rewrite
-	// can't detect this, because the topic still has both policies then.
+	// The rewrite has set cleanup.policy to delete. Confluent Cloud doesn't let it change from delete straight back to compact,delete, so
+	// set it to compact first. The validation before the rewrite can't detect this, because the policy is still compact,delete at that
+	// time.
 	now, failure := s.configs(ctx, topic)
 	becomesCompacted := failure == nil && !now.hasPolicy("compact") && strings.Contains(now.policyAfter(original), "compact")
 	if becomesCompacted {
@@ -245,8 +252,9 @@ func (c configs) policyAfter(original map[string]string) string {
 	return ""
 }
 
-// onlyConfigsLeft reports whether an earlier command has rewritten all partitions, so that only the configs remain to be restored. The
-// caller must not override the configs again in that case, because an operator may have restored them by hand.
+// onlyConfigsLeft reports whether an earlier `detach --rewrite` has finished all partitions. Its only remaining work is then to restore the
+// topic configs that it has overridden. In that case, the caller must not override the configs again, because an operator may have restored
+// them by hand.
 func (s *Session) onlyConfigsLeft(ctx context.Context, job rewriteJob) bool {
 	r := &Report{Topic: job.topic}
 	return job.overridesReverted && s.scanAll(ctx, r, s.partitionsOf(job.topic), nil, job.conf) == nil && *r.Same

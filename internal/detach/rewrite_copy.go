@@ -15,7 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// errDisturbed means that a rewrite's copy can't be used. The copy stays hidden, and the next try deletes it together with the old log.
+// errDisturbed means that one try of `detach --rewrite` has failed to append a partition's visible records to the partition again. The
+// appended records stay hidden, and the next try deletes them together with the original records.
 var errDisturbed = errors.New("the copy was disturbed")
 
 // copier rewrites one partition for a detach. It appends a copy of the log's visible, committed records to the end of the same log, so that
@@ -36,9 +37,12 @@ type copier struct {
 	stamp protocol.Stamp
 
 	first *firstTry
-	// earlier holds the broker's offsets at which the copies of earlier tries begin. These copies supply records that the log has lost.
-	earlier  []int64
-	expected recordDigest // the digest that the records below first.End must have
+	// earlier holds the broker's offsets at which failed tries of the rewrite began to append their duplicates. If retention or compaction
+	// has removed original records since, these duplicates are read instead.
+	earlier []int64
+	// expected is the checksum of the records from before the rewrite's first try, computed before this try begins. If the copying reads
+	// different records, the brokers have removed some meanwhile.
+	expected recordDigest
 }
 
 func (l *log) newCopier(job rewriteJob) (c *copier, err error) {
@@ -48,9 +52,9 @@ func (l *log) newCopier(job rewriteJob) (c *copier, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("max.message.bytes of topic %s: %w", c.Topic, err)
 	}
-	// Each copied batch has a generation number in its header. The copy reuses the log's current number, because the ledger's notes about
-	// producers refer to that number. A delayed write with the same number can't become visible, because each batch of the copy must land
-	// exactly at the expected offset.
+	// Each batch that the copier appends carries a number, its generation, which the ledger uses to select the visible batches. Reuse the
+	// log's current number, because the ledger's notes on producer state refer to it. That is safe even if an older write with this number
+	// arrives late. Each appended batch must land exactly at the expected offset, so such a write can't become visible.
 	c.span = epoch.Span{Kind: epoch.Mirrored, Gen: l.Log.LastGen, VStart: -1, PStart: l.end, PEnd: l.end, PEpoch: l.leader.LeaderEpoch}
 	if first := l.Log.Spans[0]; l.start <= first.PStart {
 		c.setStart(first.VStart)
@@ -61,11 +65,12 @@ func (l *log) newCopier(job rewriteJob) (c *copier, err error) {
 // smallSegment is the least segment.bytes that Kafka 4 accepts.
 const smallSegment = 1 << 20
 
-// pad writes hidden records with very old timestamps, until the brokers must have begun a new segment. The copy then shares no segment with
-// the old log.
+// pad writes hidden records with very old timestamps, until the brokers must have begun a new segment. A rewrite then appends the
+// partition's visible records again, and deletes the originals. The padding keeps the originals and their duplicates in different segments.
 //
-// A segment keeps the highest timestamp of its deleted records. If the copy began in the old log's last segment, a look-up by time would
-// search only that segment and find nothing (UnifiedLog.searchOffsetInLocalLog). Retention would also stop at that segment.
+// A segment keeps its highest timestamp even after its records are deleted. A look-up by time searches only the first segment whose highest
+// timestamp is late enough (UnifiedLog.searchOffsetInLocalLog). So it could choose a shared segment because of a deleted original, and find
+// nothing there. Retention would also stop at that segment.
 func (c *copier) pad(ctx context.Context) error {
 	noise := make([]byte, min(c.limit, smallSegment)*2/3+1)
 	_, _ = rand.Read(noise) // random bytes, so that compression at the broker can't shrink the padding
@@ -123,8 +128,8 @@ func (c *copier) setStart(v int64) {
 	}
 }
 
-// firstKept returns the first offset of a visible batch that still exists both on the source and at the destination's brokers. The result
-// is an offset as clients see it.
+// firstKept returns the offset, as clients see it, from which the records of the visible batch b still exist. A record no longer exists if
+// the source or the destination's brokers have deleted it.
 func (l *log) firstKept(b batch, recoder *protocol.Recoder) (int64, error) {
 	from := max(b.V+max(l.start-b.P, 0), l.Log.Start)
 	if b.P >= l.start || b.flags&epoch.FlagRenumbered == 0 {
@@ -215,8 +220,9 @@ func (c *copier) write(ctx context.Context, a *appender, b protocol.Batch, stamp
 	return a.add(ctx, b, at)
 }
 
-// verify returns a new offset mapping for the partition, in which clients see the copy instead of the old log. It first reads the copy
-// through that mapping, and fails if the records differ from the old log's records.
+// verify checks the duplicates that the rewrite has appended to the partition. It builds a new offset mapping, in which clients see the
+// duplicates instead of the original records. It reads the partition through that mapping, and fails if the records differ from the
+// originals. Otherwise it returns the mapping.
 func (c *copier) verify(ctx context.Context) (*epoch.Log, error) {
 	end := c.Log.NativeEnd(c.end)
 	c.setStart(end)

@@ -15,11 +15,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A rewrite switches retention and compaction off. But anybody may switch them on again, and topic managers such as Strimzi's do. The log
-// cleaner then removes old records in favour of their hidden copies (H1). So a copy is compared with the records that the partition had
-// before the first try, and not with its current records.
+// `lockstep detach --rewrite` appends hidden duplicates of a partition's visible records, and switches retention and compaction off
+// meanwhile. But anybody may switch them on again, and topic managers such as Strimzi's do. The log cleaner then keeps the hidden
+// duplicates, and removes the original records (H1). So the command can't verify its work against the partition's current records. Instead,
+// it stores a checksum of the records before it first appends anything.
 
-// firstTryNote holds what a partition showed before the first try of a rewrite.
+// firstTryNote holds a checksum of a partition's records before a rewrite. The checksum covers the records that clients saw before `detach
+// --rewrite` first changed the partition.
 var firstTryNote = ledger.Declare[firstTry]("rewrite-first", ledger.PerPartition, "0b84c99")
 
 // firstTry is a ledger note with a checksum of a partition's visible records, taken before a detach first tried to rewrite the partition.
@@ -40,10 +42,11 @@ type recordDigest struct {
 	Sum     string `json:"sum"`
 }
 
-// firstTry returns the partition's firstTry note from the ledger, or nil if no rewrite has been tried.
+// firstTry reads from the ledger the checksum that `detach --rewrite` took of the partition's records before it changed anything. It
+// returns nil if that command has not been tried.
 func (l *log) firstTry() (*firstTry, error) { return firstTryNote.Get(l.s.view, l.Key()) }
 
-// deleteFirstTries deletes the firstTry notes that an earlier rewrite of the topic has left in the ledger.
+// deleteFirstTries deletes the checksums of the topic's records that an earlier `detach --rewrite` has left in the ledger.
 func (s *Session) deleteFirstTries(ctx context.Context, topic string) error {
 	for _, p := range s.partitionsOf(topic) {
 		if p.Record != nil && firstTryNote.Find(s.view, p.Record.Key()) != nil {
@@ -55,9 +58,9 @@ func (s *Session) deleteFirstTries(ctx context.Context, topic string) error {
 	return nil
 }
 
-// chooseRecords decides from where the next copy reads its records. If the old log is unchanged since the first try, the copy reads only
-// the old log. Otherwise the hidden copies of earlier tries supply the records that the brokers have removed. overridesReverted means that
-// the rewrite's config overrides were found reverted.
+// chooseRecords decides which records a try of `detach --rewrite` will append to the partition again. Normally these are the visible
+// records. If the brokers have removed some of them since the command's first try, the hidden duplicates that failed tries have appended
+// are used too. overridesReverted means that somebody has undone the command's changes to the topic's configs.
 func (c *copier) chooseRecords(ctx context.Context, first *firstTry, found *logScan, overridesReverted bool) (err error) {
 	if first == nil {
 		first = &firstTry{End: c.Log.NativeEnd(c.end)}
@@ -102,16 +105,18 @@ func (c *copier) changedError() error {
 		c, plural.Of(int(c.expected.Records), "record"), was, problem.Run("detach --as-is --topic", c.Topic))
 }
 
-// visibleBatchFunc is the callback that a rewrite calls for each visible batch that it reads. shown is the batch as clients get it, or nil
-// for a marker or an aborted batch. The callback must ignore records below the offset from.
+// visibleBatchFunc is the callback for reading a partition during `detach --rewrite`. It is called for each batch that Lockstep doesn't
+// hide, including transaction markers and aborted batches. For these two kinds, shown is nil. Otherwise shown is the batch as clients get
+// it. The last parameter is the lowest offset that the callback may use.
 type visibleBatchFunc func(b batch, shown protocol.Batch, from int64) error
 
-// digest reads all records that a read_committed consumer gets through the proxy, and passes their batches to f, which may be nil. The
-// result all covers every record. The result early covers the records whose offsets, as clients see them, are lower than split.
+// digest computes two checksums of the records that a read_committed consumer gets through the proxy. The first checksum covers only the
+// records whose offsets, as clients see them, are lower than split. The second covers every record. digest also passes the batches to f,
+// which may be nil.
 //
-// copies holds the broker's offsets at which the hidden copies of earlier tries begin. Each copy holds the log's records up to some offset.
-// digest reads the newest copy first, then the older copies, and then the log itself. Each read continues at the offset where the previous
-// read ended.
+// A failed try of `detach --rewrite` leaves a hidden copy of the log's records, up to some offset. copies holds the broker's offsets at
+// which such copies begin. digest reads the newest copy first, then the older copies, and then the log itself. Each read continues at the
+// offset where the previous read ended.
 func (l *log) digest(ctx context.Context, copies []int64, split int64, f visibleBatchFunc) (early, all recordDigest, err error) {
 	sum := sha256.New()
 	recoder := protocol.NewRecoder(protocol.DefaultMaxOut)

@@ -54,7 +54,7 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 	return err
 }
 
-// checkConfigs has the brokers validate the config changes that a rewrite will make.
+// checkConfigs has the brokers validate the changes that `detach --rewrite` will make to the topic's configs.
 func (s *Session) checkConfigs(ctx context.Context, r *Report, conf configs) {
 	original, err := s.originalConfigs(ctx, r.Topic, conf)
 	switch {

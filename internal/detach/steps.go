@@ -40,7 +40,8 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 	if err != nil {
 		return nil, err
 	}
-	// Check again. Groups could commit until the topics were closed, so their offsets are final only now.
+	// Repeat the checks, and read the groups' offsets again. The groups were able to commit until takeOver made the proxies refuse commits,
+	// so their offsets are final only now.
 	due = withoutObstacles(due)
 	var topics []string
 	for _, r := range due {
@@ -68,8 +69,9 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 	return checked, err
 }
 
-// deleteFailoverDescriptions deletes the detached topics' failovers from ledger.FailoversTopic. Otherwise a rebuild of the ledger could
-// bring the topics' old offsets back. Running instances delete these failovers too, so an error is only reported as progress.
+// deleteFailoverDescriptions deletes the detached topics' entries from ledger.FailoversTopic, which describes each failover in case the
+// ledger is lost. Otherwise a rebuild of the ledger could bring back the offsets that clients saw before the detach. An error doesn't fail
+// the detach, because running instances delete these entries too.
 func (s *Session) deleteFailoverDescriptions(ctx context.Context, detached []*Report) {
 	var topics []string
 	for _, r := range detached {
@@ -149,8 +151,8 @@ func (s *Session) CheckUndo(ctx context.Context, topics ...string) ([]*Report, e
 	})
 }
 
-// committedAtBrokers reports whether a consumer of the group must have committed directly at the brokers. That is so if the group has an
-// offset that doesn't match its stored translation in r.Groups.
+// committedAtBrokers reports whether a consumer of the group has evidently bypassed Lockstep and committed. The evidence is a committed
+// offset that doesn't match what the detach has stored for the group (r.Groups).
 func (r *Report) committedAtBrokers(g group) bool {
 	done := r.State == ledger.Detached
 	i := slices.IndexFunc(r.Groups, func(m Translation) bool { return m.Group == g.Group })
@@ -196,8 +198,8 @@ func (s *Session) undo(ctx context.Context, r *Report) (err error) {
 			return err
 		}
 	}
-	// Read the translations again. This session has just taken the topic over, and the previous command may have stored more translations
-	// until then.
+	// Read the groups' saved offsets from the ledger again. An earlier run of `lockstep detach` may have saved more of them before this run
+	// displaced it.
 	r.Groups, err = s.translations(r.Topic)
 	if err != nil {
 		return err
@@ -217,8 +219,9 @@ var (
 	errStale     = errors.New("the ledger can't be read to its end")
 )
 
-// takeOver stores in the ledger that this session is the command that works on the topics. It also sets their detach step, which closes
-// them at the proxies. A topic with an unfinished rewrite stays in the step Rewriting.
+// takeOver stores this run's id in the ledger entry of each topic's detach, so that any earlier run of `lockstep detach` gives up. It also
+// stores the given step, which makes the proxies refuse reads and offset commits for the topic. A topic with an unfinished `detach
+// --rewrite` stays in the step Rewriting.
 func (s *Session) takeOver(ctx context.Context, reports []*Report, step ledger.DetachStep) error {
 	err := eachTopic(ctx, reports, func(ctx context.Context, r *Report) error {
 		if s.state(r.Topic) != r.State {
@@ -242,7 +245,8 @@ func (s *Session) takeOver(ctx context.Context, reports []*Report, step ledger.D
 	return s.awaitInstances(ctx)
 }
 
-// checkNotTakenOver fails if a later command has taken the topic over. It is called before every change.
+// checkNotTakenOver fails if another run of `lockstep detach` has begun to work on the topic since this run did. The ledger then has the
+// other run's id. checkNotTakenOver is called before every change.
 func (s *Session) checkNotTakenOver(ctx context.Context, topic string) error {
 	return retry(ctx, func() error {
 		switch {
@@ -257,7 +261,7 @@ func (s *Session) checkNotTakenOver(ctx context.Context, topic string) error {
 	})
 }
 
-// putNote stores a ledger note about a topic, unless a later command has taken the topic over.
+// putNote stores a ledger note about a topic. It fails if a newer run of `lockstep detach` has begun to work on the topic.
 func (s *Session) putNote(ctx context.Context, topic string, n *ledger.Note) error {
 	if err := s.checkNotTakenOver(ctx, topic); err != nil {
 		return err
@@ -274,8 +278,8 @@ func (s *Session) setStep(ctx context.Context, topic string, step ledger.DetachS
 	return s.putNote(ctx, topic, ledger.DetachedNote.New(topic, d))
 }
 
-// awaitInstances waits for each instance that may serve clients. The instance must have read the ledger as far as this session has, and
-// must have no earlier write in flight (H10).
+// awaitInstances waits until each instance that may serve clients has read the ledger as far as this command has. The instance must also
+// have finished the clients' writes that it had accepted before then (H10).
 func (s *Session) awaitInstances(ctx context.Context) error {
 	var positions [ledger.Partitions]int64
 	for n := range positions {

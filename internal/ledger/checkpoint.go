@@ -7,31 +7,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Checkpoint is the ledger entry that stores how far a partition has been mirrored. It limits how much of the log must be read when
-// mirroring resumes, and it preserves the end offset of a log that retention has emptied (M22). As long as the log has batches that are
-// visible to clients, those batches take precedence over the checkpoint.
+// Checkpoint is the ledger entry that stores how far a partition has been mirrored. When mirroring resumes, the mirror reads the
+// destination's log to find the exact end of the copy, and the checkpoint shortens that read. If retention has emptied the log, only the
+// checkpoint still has the end offset (M22).
 type Checkpoint struct {
 	Topic     string
 	Partition int32
 	Lineage   string // Lineage is the id of the log's history. The checkpoint is ignored if the log now has another id.
-	// Gen is the generation number in the header of the last batch that is visible to clients. The number identifies the range of the log
-	// that the batch belongs to.
+	// Gen is the generation of the last batch that is visible to clients. A generation is a number that the mirror writes into each batch's
+	// header, and raises when it truncates the log, for example.
 	Gen int16
-	// Under is the generation number of the range of the log to which the mirror was appending when it made the checkpoint. That range may
-	// have had no batch yet.
+	// Under is the generation that the mirror was using for new batches when it made the checkpoint. It is possible that no batch had that
+	// generation yet.
 	Under int16
 
-	// V is the source offset at which the last visible batch really ends, even if the mirror has renumbered that batch's records.
+	// V is the source offset at which the last visible batch ends.
 	V int64
-	// ChainEnd is the end offset that follows from the last visible batch's header ([epoch.Batch.ChainEnd]). The next batch's hole, if any,
-	// is counted from this offset.
+	// ChainEnd is the last visible batch's first source offset plus its number of records ([epoch.Batch.ChainEnd]). It can be below V if
+	// the source's batch had gaps between its offsets. The hole before the next batch, if any, is counted from ChainEnd.
 	ChainEnd int64
 	P        int64 // P is the destination broker's offset at which the last visible batch ends.
 	// Position is the first source offset that is not mirrored yet. Offsets that the mirror has skipped count as mirrored.
 	Position int64
 	// LastEpoch is the source's leader epoch of the last batch that the mirror has copied or skipped, or -1.
 	LastEpoch int32
-	// EndShown is an upper limit for the offsets that clients have ever been shown (H12). The limit is certain only if SourceEnd is known.
+	// EndShown is an offset above which clients have never been shown a record (H12). Rely on it only if SourceEnd is not -1. Otherwise the
+	// instance had not fetched from the source yet, and an earlier instance may have shown higher offsets.
 	EndShown  int64
 	SourceEnd int64 // the source's last known end offset, or -1
 	Open      bool  // whether a source transaction was open at Position (M11)
@@ -49,7 +50,8 @@ type Checkpoint struct {
 	Released bool
 }
 
-// Shown returns EndShown. It returns -1 if the partition's state r shows that the log was truncated after the checkpoint.
+// Shown returns the offset above which clients have never been shown a record. It returns -1 if the partition's state r shows that the log
+// was truncated after the checkpoint.
 func (c *Checkpoint) Shown(r *PartitionState) int64 {
 	if c.StateEpoch < r.CutAt {
 		return -1
@@ -57,9 +59,11 @@ func (c *Checkpoint) Shown(r *PartitionState) int64 {
 	return c.EndShown
 }
 
-// Stands reports whether the checkpoint's Position is still valid for the log that r describes. Position can lie beyond the last copied
-// batch, because the mirror skips offsets at which the source has no records to copy. Those holes are a fact about the source's log, so
-// Position stays valid when mirroring restarts. Only a truncation invalidates it.
+// Stands reports whether mirroring can still resume at the checkpoint's Position, the first source offset that was not mirrored yet. r is
+// the partition's current state.
+//
+// Position can lie beyond the last copied batch, because the mirror skips holes in the source's log. A restart of mirroring leaves Position
+// valid, because the source still has those holes. Only a truncation invalidates Position.
 func (c *Checkpoint) Stands(r *PartitionState) bool {
 	switch {
 	case c.Lineage != r.Lineage:
@@ -69,8 +73,8 @@ func (c *Checkpoint) Stands(r *PartitionState) bool {
 		// log's end.
 		return false
 	}
-	// Chain is the log's leader epoch history. If it has another epoch just below Position, the source's log has diverged since the
-	// checkpoint, and may now have records at the skipped offsets.
+	// Chain is the log's leader epoch history. The offset before Position must still have the epoch that the checkpoint stored. Otherwise
+	// the source's log has diverged since then, and may now have records where the mirror skipped a hole.
 	return r.Log.Chain.At(c.Position-1) == c.LastEpoch
 }
 

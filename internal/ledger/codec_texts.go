@@ -23,13 +23,14 @@ const (
 	underSwitch        = " under " + switchSeqPrefix
 	preparedPrefix     = VerbSwitch + " prepared"
 	preparedLostPrefix = preparedPrefix + " --lost"
-	// underSwitchEscaped replaces the text underSwitch if an operator's name contains that text. Otherwise every release would parse the
-	// rest of the name as a switch sequence number. The replacement must not end in a space, because the space could begin another
-	// underSwitch.
+	// underSwitchEscaped is stored in place of " under switch #" where an operator's name contains those words. Otherwise the rest of the
+	// name would be decoded as a switch sequence number. The replacement must not end in a space, because that space and the rest of the
+	// name could form " under switch #" again.
 	underSwitchEscaped = " under switch no."
 )
 
-// String returns the origin's stored text. If the origin was decoded and not changed since, the result is exactly the decoded text.
+// String returns the text with which the ledger stores who gave a command, such as "stop ann@host". If o was read from the ledger and not
+// changed since, String returns exactly the text that was read.
 func (o Origin) String() string {
 	if o.rawText != "" && decodeOrigin(o.rawText) == o {
 		return o.rawText
@@ -56,7 +57,8 @@ func (o Origin) canonicalText() string {
 	return text
 }
 
-// decodeOrigin parses an origin's stored text. It accepts any text, because releases have stored operators' names without checking them.
+// decodeOrigin parses the text with which the ledger stores who gave a command, such as "stop ann@host". The text contains an operator's
+// name, which releases have stored unchecked. So decodeOrigin accepts any text.
 func decodeOrigin(text string) Origin {
 	o := Origin{Prepared: strings.HasPrefix(text, preparedPrefix), Lost: strings.HasPrefix(text, preparedLostPrefix)}
 	name := text
@@ -89,8 +91,8 @@ func (o *Origin) UnmarshalText(text []byte) error {
 
 const wasFailedPrefix = "it was FAILED: "
 
-// WhyFailed returns the [Left.Why] for a partition that was FAILED when it was failed over. Decoding that text sets
-// [FailureCauses.LeftFailed].
+// WhyFailed returns the text to store in [Left.Why] if a failover could not catch up with the source because the partition was FAILED. Code
+// that reads the partition's state from the ledger then finds [FailureCauses.LeftFailed] set.
 func WhyFailed(cause string) string { return wasFailedPrefix + cause }
 
 const recordsLostPhrase = "the source has lost many records at once"
@@ -99,7 +101,7 @@ const recordsLostPhrase = "the source has lost many records at once"
 // sets [FailureCauses.LostRecords].
 func RecordsLost(detail string) string { return recordsLostPhrase + ": " + detail }
 
-// decodeCauses derives a partition's [FailureCauses] from its stored error texts. It searches the whole of failure for each known phrase,
+// decodeCauses derives a partition's [FailureCauses] from its stored error texts. A known phrase may stand anywhere in a partition's error,
 // because errors are wrapped before they are stored in the ledger.
 func decodeCauses(failure string, left *Left) FailureCauses {
 	return FailureCauses{

@@ -67,8 +67,8 @@ func (v *View) TopicConfigs(topic string) map[string]string {
 	return nil
 }
 
-// ACLs returns a mirror's rules in no particular order. It fails if a shard is unreadable, because that shard's rules
-// are then unknown.
+// ACLs returns the ACLs that the ledger stores for a mirror, in no particular order. They are spread over several ledger entries, and ACLs
+// fails if any of these entries is unreadable.
 func (v *View) ACLs(mirror string) ([]ACL, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -112,7 +112,8 @@ func (w *Writer) putGlobal(ctx context.Context, key string, value []byte) error 
 	return w.putAllGlobal(ctx, &by)
 }
 
-// putAllGlobal is like putGlobal for many entries. If the write to one ledger partition fails, the other ledger partitions are still
+// putAllGlobal writes entries that belong to no mirrored partition, and waits until this instance has read them back. It refuses to
+// overwrite an entry that this instance can't decode. If the write to one ledger partition fails, the other ledger partitions are still
 // written.
 func (w *Writer) putAllGlobal(ctx context.Context, by *entriesByPartition) (refused error) {
 	unreadable := w.view.UnreadableEntries()
@@ -160,7 +161,8 @@ func (v *View) applyGlobal(c decodedEntry) {
 				k := noteKeyOf(c.key)
 				v.applyNote(c, &Note{Subject: k.subject, ID: k.id, err: c.err})
 				return
-			case KindInstance: // The instance exists, but how far it has read the ledger is unknown.
+			case KindInstance:
+				// An instance's registration is unreadable. Assume that the instance is running, and has acknowledged nothing.
 				v.instances[c.key.ID] = unreadableInstance(c.key.ID, time.Now().Add(v.opts.Lease))
 				return
 			}

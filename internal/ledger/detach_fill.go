@@ -8,37 +8,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// FillNote holds how far the fill has advanced an empty log's offsets.
+// FillNote holds the progress of a partition's fill.
 var FillNote = Declare[Fill]("fill", PerPartition, "fa9c864")
 
-// Fill is the ledger note that describes a partition's fill. The fill advances the empty log before the first batch is mirrored, so that
-// the destination's offsets are not behind the source's. The note is stored before the first empty record is written.
+// Fill is the ledger entry with the target and the progress of a partition's fill. The fill advances the empty log before the first batch
+// is mirrored, so that the destination's offsets are not behind the source's. The entry exists from before the fill's first empty record.
 type Fill struct {
 	TopicID ID    `json:"topicId"`
 	Target  int64 `json:"target"`
 	// Reached is the offset that the fill had reached when this entry was written, or [FillerAwaitsDeletion].
 	Reached int64 `json:"at"`
-	// Room is how far the log was filled beyond the source's offsets, or 0. Each later hole in the source's log uses up one offset of this
-	// reserve.
+	// Room is how far the log was filled beyond the source's offsets, or 0. This head start makes up for later holes in the source's log.
+	// An offset without a record advances the source's log but not the copy, and so uses up one offset of the head start.
 	Room int64 `json:"room,omitempty"`
-	// These fields say whether the partition is being copied again with a larger fill, or why not. [View.Fill] sets them from the
+	// If holes in the source's log have left the copy's offsets behind the source's, the partition must be filled further and copied again.
+	// Recopying is set if Lockstep does that by itself, and otherwise NoRecopyReason says why not. [View.Fill] sets both fields from the
 	// partition's [HoleRecopy] entry. They are not stored with the Fill, because earlier releases refuse a Fill with more fields.
 	Recopying      bool   `json:"-"`
 	NoRecopyReason string `json:"-"`
 }
 
-// HolesNote holds whether a log is copied again because its fill left no room for the source's holes.
+// HolesNote holds the decision whether to copy a log again with a larger fill. A log needs that when holes in the source's log have left
+// the copy's offsets behind the source's.
 var HolesNote = Declare[HoleRecopy]("holes", PerOriginal, "1680217f").Loose()
 
-// HoleRecopy is the ledger entry for a partition whose broker offsets have fallen behind the source's, because its fill had no reserve for
-// holes. The entry says that the partition is being copied again with a larger fill, or why it is not. The entry outlives the copy, so that
-// the next copy gets the larger fill from the start.
+// HoleRecopy is the ledger entry that says whether Lockstep copies a partition again with a larger fill, and if not, why. A larger fill is
+// needed when the copy's offsets have fallen behind the source's. That happens because holes use up offsets on the source, but none in the
+// copy.
+//
+// The entry stays when the destination's topic is deleted, so that the next copy gets the larger fill from the start.
 type HoleRecopy struct {
 	TopicID        ID     `json:"topicId"`
 	NoRecopyReason string `json:"kept,omitempty"` // why Lockstep doesn't copy the partition again without an operator
 }
 
-// LackedRoom reports whether the fill of a topic's current copy, or of an earlier copy, left too little room for the source's holes.
+// LackedRoom reports whether a topic needs a fill beyond the source's offsets, because its current copy or an earlier one has fallen behind
+// those offsets. A copy falls behind because holes use up offsets on the source, but none in the copy.
 func (v *View) LackedRoom(topic string) (had bool) {
 	if HolesNote.Any(v) {
 		v.EachOf(topic, func(p *Partition) { had = had || HolesNote.Find(v, PartitionKey(topic, p.Partition)) != nil })
@@ -46,8 +51,8 @@ func (v *View) LackedRoom(topic string) (had bool) {
 	return had
 }
 
-// FillerAwaitsDeletion is the value of [Fill.Reached] while the fill's empty records are at the start of the log again, and have yet to be
-// deleted. Meanwhile a compacted topic gets a cleanup policy that allows the deletion.
+// FillerAwaitsDeletion is the value of [Fill.Reached] while the fill's empty records must be deleted a second time. They can reappear when
+// a broker's crash moves the log start offset back (H29). Meanwhile a compacted topic gets a cleanup policy that allows the deletion.
 const FillerAwaitsDeletion = -1
 
 // ActiveFill returns a partition's fill if that fill is in progress, and nil otherwise.
@@ -65,38 +70,37 @@ func (f *Fill) InProgress(p *Partition) bool {
 	case f == nil || p.Record == nil:
 		return false
 	case p.Log.Open() == nil:
-		// A span is a range of the log with one mapping from the source's offsets to the brokers'. The first span opens when the fill is
-		// done.
+		// The log gets its first mapping from the source's offsets to the brokers' when the fill is done. It has no mapping yet.
 		return true
 	}
-	// Recopying means that the log is being emptied, filled further and copied again. The log still has an offset mapping from the earlier
-	// copy. So the new fill is done only when the newest mapping begins at or above the fill's target.
+	// A log that has been mirrored into is filled a second time only if it is being copied again (Recopying). That second fill is in
+	// progress until mirroring resumes at or above the offset f.Target.
 	return f.Recopying && f.AwaitsRoom(p.Log.Open(), 0)
 }
 
-// AwaitsRoom reports whether a log must still be filled beyond the source's offsets, to leave room for holes. The room is needed because
-// each hole in the source's log lowers the brokers' offsets by one relative to the source's. The result is false if NoRecopyReason says why
-// the log is not copied again.
+// AwaitsRoom reports whether a log has yet to be filled beyond the source's offsets, and then copied again. A log needs this head start if
+// the source has holes, which use up offsets on the source but none in the copy. The result is false if Lockstep has decided not to copy
+// the log again by itself (NoRecopyReason).
 //
-// open is the log's newest range of mapped offsets. lead is how far the brokers' offsets are ahead of the source's ([Partition.Lead]). f
-// may be nil.
+// open is the log's newest mapping from the source's offsets to the brokers'. lead is how far the brokers' offsets are ahead of the
+// source's ([Partition.Lead]). f may be nil.
 func (f *Fill) AwaitsRoom(open *epoch.Span, lead int64) bool {
 	switch {
 	case f == nil || f.NoRecopyReason != "":
-		return false // The log has had no fill, or only an operator may have it copied again.
+		return false // The log has had no fill, or Lockstep won't repeat the fill and the copy unless an operator requests that.
 	case open.Kind != epoch.Mirrored:
 		return false // The log has been failed over and accepts clients' records. Copying it again would delete those records.
 	case f.Room == 0 && lead < 0:
 		// The log was not filled beyond the source's offsets, and holes have left the brokers' offsets behind the source's.
 		return true
 	}
-	// A log that is being copied again has enough room once its newest range begins at the fill's target. PStart and Target are both broker
-	// offsets.
+	// If the log is being copied again, it must first be filled up to the broker offset Target. That is done once the log's newest offset
+	// mapping begins (PStart) at or above Target.
 	return f.Recopying && open.PStart < f.Target
 }
 
-// LowOnRoom reports whether less than a tenth of the fill's reserve for holes is left. lead is the result of [Partition.Lead]. f may be
-// nil.
+// LowOnRoom reports whether holes in the source's log have used up more than nine tenths of the head start that the fill gave the copy's
+// offsets. lead is how far the copy's offsets are still ahead of the source's ([Partition.Lead]). f may be nil.
 func (f *Fill) LowOnRoom(lead int64) bool { return f != nil && lead < f.Room/10 }
 
 // fillCache holds each partition's [Fill] from the ledger in decoded form, so that the proxy's event loops don't have to parse JSON.
@@ -169,11 +173,12 @@ func (p *Partition) Lead() (lead int64, ok bool) {
 	cp := p.Checkpoint
 	switch {
 	case cp == nil || cp.Lineage != p.Record.Lineage:
-		// No checkpoint belongs to the log's current history (lineage). So only the lead at the start of the log's newest range is known.
+		// The checkpoint is missing, or is about an earlier history of the log. So use the lead with which the current offset mapping
+		// began.
 		return p.Log.Lead(), true
 	case s.Kind != epoch.Mirrored || cp.Under != s.Gen:
-		// Use the lead at the start of the log's newest range in two more cases. First, the lead no longer changes after a failover.
-		// Second, a checkpoint whose Under differs from the range's Gen was made for another range, which may have a different lead.
+		// Use the lead with which the current offset mapping began. Either the partition has been failed over, and the lead no longer
+		// changes. Or the checkpoint was made under another mapping, which may have had a different lead.
 		return p.Log.Lead(), true
 	}
 	// P and PStart are the brokers' offsets, and Position and VStart are the source's.

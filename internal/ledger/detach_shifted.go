@@ -6,9 +6,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// Shifted reports whether a partition has records at higher broker offsets than on the source, although it was filled to have the same
-// offsets. Shifted compares only offsets, so it detects every cause: a repeated batch, another writer, or a truncation. It returns false
-// for a log that was filled further to leave room for holes, because such a log has higher offsets on purpose. f may be nil.
+// Shifted reports whether a partition has records at higher broker offsets than on the source, although its fill was meant to make the
+// offsets equal. Shifted compares only offsets, so it detects every cause: a repeated batch, another writer, or a truncation.
+//
+// Some logs are filled beyond the source's offsets on purpose ([Fill.Room]). Shifted returns false for those logs. f may be nil.
 func (f *Fill) Shifted(p *Partition) bool {
 	lead, known := p.Lead() // by how much the brokers' offsets are above the source's
 	switch {

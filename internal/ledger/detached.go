@@ -16,20 +16,25 @@ var (
 	DetachedNote = Declare[Detachment]("detached", PerTopic, "9fd705b")
 	// RewrittenNote holds which log a detach has rewritten.
 	RewrittenNote = Declare[RewrittenLog]("rewritten", PerPartition, "9fd705b")
-	// GroupTranslationNote holds a group's offsets before and after a detach. The note's id is the [View.GroupTranslationID].
+	// GroupTranslationNote holds a group's offsets before and after a detach has translated them. The detach translates the offsets that
+	// Lockstep showed into the brokers' own. The note's id is the [View.GroupTranslationID].
 	GroupTranslationNote = Declare[GroupTranslation]("detached-group", PerTopicID, "9fd705b")
 )
 
-// DetachStep is the stage that the detach of a topic has reached. If the detach changes the topic's offsets, the proxy refuses reads and
-// offset commits in every stage. The reason is that a request doesn't show whether its offset is the source's or the brokers'.
+// DetachStep is the stage that the detach of a topic has reached.
+//
+// Lockstep shows clients the source's offsets, while the destination's brokers have offsets of their own. If a detach changes which offsets
+// clients must use, the proxy refuses reads and offset commits in every stage. The reason is that a request doesn't show which kind of
+// offset it contains.
 type DetachStep string
 
 // These are the steps of a detach. A topic that is not being detached has the empty step.
 const (
-	// The brokers' offsets and the clients' offsets are being made the same. Groups still have their old offsets.
+	// The offsets that Lockstep shows to clients are being raised to equal the brokers' own. The groups' committed offsets are not
+	// translated yet.
 	Levelling   DetachStep = "levelling"
 	Detaching   DetachStep = "detaching"   // the groups' offsets are being translated
-	Rewriting   DetachStep = "rewriting"   // the log is being copied, so writes must wait too
+	Rewriting   DetachStep = "rewriting"   // the log is being replaced by a clean copy, so clients can neither read nor write
 	Detached    DetachStep = "detached"    // the groups have the brokers' offsets
 	Reattaching DetachStep = "reattaching" // the groups are getting their old offsets back
 )
@@ -45,12 +50,15 @@ type Detachment struct {
 	// Configs holds the original values of the topic configs that are changed while the log is rewritten. "" means that the config was not
 	// set.
 	Configs map[string]string `json:"configs,omitempty"`
-	// SameOffsetsFrom holds, by partition, the offset from which Lockstep's clients and the brokers use the same offsets. It is set if the
-	// topic is detached and keeps its offsets. Groups then store the brokers' offsets, without a leader epoch.
+	// SameOffsetsFrom holds, by partition, the offset from which Lockstep shows clients the brokers' own offsets. Older records keep the
+	// offsets that Lockstep has always shown, which may be lower than the brokers'. The field is set only after a detach with same_offsets.
+	// Groups then store the brokers' offsets, without a leader epoch.
 	SameOffsetsFrom []int64 `json:"same,omitempty"`
-	// JumpStarts holds, by partition, the offset from which clients' offsets jump forward to SameOffsetsFrom. An offset inside the jump is
-	// treated as a broker's offset. JumpStarts is nil if no log has jumped. Earlier releases refuse an entry with this field. That is
-	// intended, because they would otherwise make a consumer skip records.
+	// JumpStarts holds, by partition, the first offset that the detach has skipped. A detach makes the offsets that clients see jump
+	// forward to SameOffsetsFrom, so that they equal the brokers' own. An offset inside the jump is treated as a broker's offset.
+	// JumpStarts is nil if no log has jumped.
+	//
+	// Earlier releases would make a consumer skip records at a jump. So it is intended that they refuse an entry with this field.
 	JumpStarts []int64 `json:"skipped,omitempty"`
 	// PauseID, if set, makes the proxies delay groups' requests while the detach changes what the groups' offsets mean. With PauseWrites,
 	// producers must wait too. Each pause has a new id.
@@ -61,13 +69,16 @@ type Detachment struct {
 }
 
 // MaxDetachPause is the longest time for which a proxy makes clients wait for a detach. With this limit, a killed detach command doesn't
-// block clients for ever. The command may use half of the time, counted from before it writes the pause to the ledger. The other half
-// allows for an instance that reads the ledger late.
+// block clients for ever.
+//
+// The command requests the pause through the ledger, and must finish its work within half of this time, counted from before the request.
+// The other half allows for an instance that reads the ledger late.
 const MaxDetachPause = 30 * time.Second
 
-// KeepsOffsets reports whether the topic is detached with its offsets unchanged, so that the proxy goes on serving it.
+// KeepsOffsets reports whether the topic is detached, or being detached, with same_offsets. Clients then see the same offsets through
+// Lockstep as at the brokers. So the proxy can go on serving the clients that have not moved to the brokers yet.
 func (d Detachment) KeepsOffsets() bool {
-	// Only a detach that keeps the offsets has the step Levelling. When such a detach is finished, SameOffsetsFrom is set.
+	// Only a detach with same_offsets goes through the step Levelling, and sets SameOffsetsFrom when it is finished.
 	return d.Step == Levelling || (d.Step == Detached && d.SameOffsetsFrom != nil)
 }
 
@@ -78,7 +89,7 @@ func (d Detachment) Unfinished() bool {
 	return midway || d.PauseID != ""
 }
 
-// PausesClients reports whether clients must wait for the detach at the given time.
+// PausesClients reports whether the detach is making clients wait. now is the current time.
 func (d Detachment) PausesClients(now time.Time) bool {
 	return d.PauseID != "" && now.Sub(d.pauseReadAt) < MaxDetachPause
 }
@@ -92,10 +103,11 @@ func (d Detachment) SameFrom(partition int32) int64 {
 	return d.SameOffsetsFrom[partition]
 }
 
-// InJump reports whether an offset lies within the jump of a partition whose log is l. The jump is the range of offsets that a detach
-// skips, so that clients' offsets catch up with the brokers'. Lockstep has never shown a record at an offset in that range, so such an
-// offset can be treated as a broker's offset. A group that lags is shown an offset in that range, so that its lag doesn't include the jump
-// (H26).
+// InJump reports whether an offset is among those that a detach has skipped in a partition whose log is l. A detach makes the offsets that
+// clients see jump forward, so that they equal the brokers' own.
+//
+// A group that is still behind the jump is given the brokers' offset for its position, so that its lag doesn't include the jump (H26). That
+// offset can lie inside the jump. Lockstep has never shown a record at a skipped offset, so such an offset can only be the brokers'.
 func (d Detachment) InJump(partition int32, l *epoch.Log, offset int64) bool {
 	switch {
 	case partition < 0 || int(partition) >= len(d.JumpStarts):
@@ -103,13 +115,14 @@ func (d Detachment) InJump(partition int32, l *epoch.Log, offset int64) bool {
 	case offset <= d.JumpStarts[partition] || offset >= d.SameFrom(partition):
 		return false // The offset is from before the jump, or at or above its end.
 	}
-	// An unclean leader election can undo the jump. The jump is still valid if the log's newest range begins at the jump's end, and has the
-	// same offsets for clients and brokers.
+	// An unclean leader election can truncate the log, and so undo the jump. Check that the log's current offset mapping still begins at
+	// the jump's end, and gives clients and brokers the same offsets.
 	return l.Open().VStart == d.SameOffsetsFrom[partition] && l.Lead() == 0
 }
 
-// GroupTranslation is the ledger note that lists one consumer group's committed offsets in one topic, before and after a detach translates
-// them to the brokers' offsets.
+// GroupTranslation is the ledger entry with one consumer group's committed offsets in one topic, both as Lockstep showed them and as the
+// brokers count them. A detach stores the entry before it replaces the first kind with the second. So both kinds are still known if the
+// detach is interrupted or undone.
 type GroupTranslation struct {
 	Group   string              `json:"group"`
 	Offsets []*TranslatedOffset `json:"offsets"`
@@ -129,9 +142,10 @@ func (v *View) GroupTranslationID(topic, group string) string {
 	return v.TopicIDs(topic).Own.String() + "/" + url.PathEscape(group)
 }
 
-// RewrittenLog is the ledger entry that marks a partition's log as rewritten by a detach. After the rewrite, records that clients wrote to
-// this cluster may lie in the range of the mirrored records. The entry identifies the log's current version, and so stops applying at the
-// next failback.
+// RewrittenLog is the ledger entry that says that `detach --rewrite` has replaced a partition's records with a clean copy. After such a
+// rewrite, Lockstep can no longer tell the mirrored records from those that clients wrote to this cluster.
+//
+// The entry applies only while its Lineage and Gen match the log's. The next failback changes them.
 type RewrittenLog struct {
 	Lineage string `json:"lineage"`
 	Gen     int16  `json:"gen"`
@@ -178,9 +192,11 @@ func (v *View) requireDetachAck(c decodedEntry) {
 	}
 }
 
-// MissingDetachAcks returns the instances that may be serving clients and have not yet acknowledged a topic's newest [Detachment]. Each
-// [PartitionState] that was written while the detach was pausing the topic's writes must be acknowledged too. An instance acknowledges an
-// entry only when none of its earlier client writes is still in flight (H10).
+// MissingDetachAcks returns the instances for which a detach of the topic must still wait. Every instance that may be serving clients must
+// acknowledge that it has read the topic's newest [Detachment]. It must also acknowledge each [PartitionState] that was stored while the
+// detach paused the topic's writes.
+//
+// An instance acknowledges an entry only when all client writes that it forwarded before reading the entry have ended (H10).
 func (v *View) MissingDetachAcks(topic string) (ids []string) {
 	k, err := ParseKey([]byte(DetachedNote.Tombstone(topic).Key()))
 	if err != nil {
@@ -227,8 +243,8 @@ func (v *View) Detachment(topic string) Detachment {
 	return *d
 }
 
-// Rewritten reports whether a detach has rewritten a partition since its failover. If so, the log's newest range (span) no longer begins at
-// the first record that clients wrote to this cluster.
+// Rewritten reports whether `detach --rewrite` has replaced a partition's records with a clean copy since the partition's failover. If so,
+// the log no longer shows where the mirrored records end and clients' own records begin.
 func (v *View) Rewritten(topic string, partition int32) bool {
 	n := RewrittenNote.Find(v, PartitionKey(topic, partition))
 	p := v.Partition(topic, partition)

@@ -6,16 +6,17 @@
 //
 //   - A partition's state is written and read back before anything depends on it. [Writer.Put] returns only after reading it back.
 //   - A View reads only committed records, so it never shows an aborted or unfinished write.
-//   - Each partition of the ledger topic has one transactional id. Before a new writer writes, [Writer.Acquire] fences the previous writer
-//     and then reads that partition to its end (M19).
+//   - Each partition of the ledger topic is written by one transactional producer. Before a new writer writes, [Writer.Acquire] fences the
+//     previous writer and then reads that partition to its end (M19).
 //   - An unreadable entry appears as a [Partition] with Err set, never as a missing entry (M5).
 //   - A View is fresh only if it has reached the ledger's end recently ([ViewOptions.Lease]). An instance serves mirrored topics only while
 //     its View is fresh (H10).
-//   - A checkpoint's Gen and end offsets all describe the last batch that is visible to clients. This is so even if the mirror has since
-//     begun a new range of the log that has no batch yet. With acks=leader, that last batch can lie above the high watermark. So readers
-//     use a checkpoint only below the offsets that they have seen themselves.
+//   - A checkpoint describes the last mirrored batch that is not hidden, even if mirroring has restarted since that batch. With
+//     acks=leader, that batch can lie above the high watermark. So code relies on a checkpoint only up to the offset that it has itself
+//     seen in the log.
 //
-// The lock of a commitQueue is taken before the lock of the Writer. Only a producer's lock is held across I/O, for one transaction.
+// The lock of a commitQueue is taken before the lock of the Writer. Each transactional producer has a lock too, which is held for one
+// transaction. No other lock is held across I/O.
 //
 // # Files
 //

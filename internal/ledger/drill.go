@@ -113,7 +113,8 @@ func (v *View) LastDrill(mirror string) *DrillResult {
 	return r
 }
 
-// StandInNotes returns all ledger notes, of any subject, whose ids begin with the name of one of a drill's stand-in topics.
+// StandInNotes returns all ledger notes about the stand-in topics of the drill with the given id. A note is about a topic if its own id
+// begins with the topic's name.
 func (v *View) StandInNotes(id string) (out []*Note) {
 	for k, n := range v.notes.Range {
 		if about := k.(noteKey).id; IsDrillTopic(about) && DrillOf(about) == id {

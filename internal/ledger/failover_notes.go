@@ -9,7 +9,7 @@ import (
 
 // These ledger notes coordinate a failover.
 var (
-	// FailoverOrderNote holds the order to fail over the source's new partitions too.
+	// FailoverOrderNote holds a request to extend a failover to source partitions that are not mirrored yet.
 	FailoverOrderNote = Declare[FailoverOrder]("stop-order", PerTask, "9fd705b")
 	// FailoverTopicsNote holds the new topics that were found for a failover order. Its id is the order's id.
 	FailoverTopicsNote = Declare[FailoverTopics]("stop-topics", PerTask, "9fd705b")
@@ -46,10 +46,10 @@ func (o FailoverOrder) MarshalJSON() ([]byte, error) {
 	}{fields(o), o.By.String(), o.At})
 }
 
-// AtFence reports whether a switch gave the order while the fronts were making requests wait.
+// AtFence reports whether o is the search for new source partitions that a switch requests while the fronts make requests wait (FENCED).
 func (o *FailoverOrder) AtFence() bool { return o.DiscoverOnly && o.By.Verb == VerbFence }
 
-// Matcher returns a function that reports whether the order covers a topic.
+// Matcher returns a function that reports whether o selects a topic. o selects topics by a list of names or by a regular expression.
 func (o *FailoverOrder) Matcher() (func(topic string) bool, error) {
 	if o.Regex == "" {
 		return func(t string) bool {
@@ -73,7 +73,7 @@ type FailoverTopics struct {
 	OrderAt time.Time `json:"order"` // OrderAt is the [FailoverOrder.At] of the order that this result belongs to.
 	Done    bool      `json:"done"`
 	Error   string    `json:"error,omitempty"` // why the source's topics could not be listed
-	// New maps each topic with partitions that were not in the ledger to its number of partitions.
+	// New lists the topics in which new partitions were found. The value is the topic's total number of partitions.
 	New map[string]int32 `json:"new,omitempty"`
 	// LeftOut are the topics that could not be mirrored, each with the reason.
 	LeftOut map[string]string `json:"leftOut,omitempty"`
@@ -106,9 +106,11 @@ func (w *WriteActivity) Add(o WriteActivity) {
 	w.Producers = ids[:min(len(ids), maxProducers)]
 }
 
-// FailoverOrder returns the order with the given id, or nil, and the order's result so far. If the order is still unfinished after
-// [FailoverOrderTTL], the result reports a timeout. If the order can't be decoded, the returned order is empty and the result reports the
-// error.
+// FailoverOrder looks up a request to extend a failover to new source partitions. It returns the request and its result so far. The request
+// is nil if none has the given id.
+//
+// If the request is still unfinished after [FailoverOrderTTL], the result reports a timeout. If the request can't be decoded, it is
+// returned empty, and the result reports the error.
 func (v *View) FailoverOrder(id string, now time.Time) (*FailoverOrder, FailoverTopics) {
 	o, err := FailoverOrderNote.Get(v, id)
 	if err != nil {

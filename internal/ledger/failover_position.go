@@ -18,12 +18,12 @@ type Left struct {
 
 	// Open lists the source's transactions that had not ended at Offset. Their records were not copied.
 	Open []epoch.Txn `json:"open,omitempty" since:"5"`
-	// Part is set if the mirror never read the source's log up to a high watermark. The copy may then have only a part of a transaction
-	// just below Offset.
+	// Part is set if the copy may end in the middle of a transaction, which continues beyond Offset on the source. That is possible if the
+	// mirror never read the source's log up to a high watermark, and so could not see which transactions were open.
 	Part bool `json:"part,omitempty" since:"5"`
 
-	// Heard is a time up to which the copy is known to be complete, or zero if there is none. At that time, the source last reported an end
-	// offset that the copy has reached. So the copy has all records that the source acknowledged earlier.
+	// Heard is the latest time up to which the copy is known to be complete, or zero if there is none. The copy has all records that the
+	// source acknowledged before that time.
 	Heard time.Time `json:"heard,omitzero" since:"5"`
 	// Asked is set if the failover requested the source's end offset and got a response.
 	Asked bool `json:"asked,omitempty" since:"5"`
@@ -36,8 +36,8 @@ type Left struct {
 	Writing *WriteActivity `json:"writing,omitempty" since:"5"`
 }
 
-// MayLack reports whether the source may have records that the copy is missing. The source acknowledged all missing records after the
-// returned time, which is zero if unknown.
+// MayLack reports whether the source may have records that the copy is missing. Records that the source acknowledged before the returned
+// time are all in the copy. That time is zero if unknown.
 func (l *Left) MayLack() (since time.Time, may bool) {
 	return l.Heard, !l.Asked || l.Offset < l.SourceEnd || l.Writing != nil
 }

@@ -14,7 +14,7 @@ type partitionIndex struct {
 	seed       maphash.Seed
 	topics     [indexShards]atomic.Pointer[map[string]*topicSlots]
 	ids        topicIDIndex // the destination's own topic ids
-	aliases    topicIDIndex // the topic ids on the sources, and the ids that clients see
+	aliases    topicIDIndex // the other ids of the same topics: their ids on the source, and the ids that the proxy shows to clients
 	topicCount atomic.Int64 // the number of topics with a ledger entry
 
 	notes         noteCache
@@ -160,8 +160,8 @@ func (s *topicIDIndex) topic(id ID) (topic string, ok bool) {
 	return topic, ok
 }
 
-// replace updates the index for a ledger entry whose topic id has changed from was to is. It reports whether an id was added to the index
-// or removed from it. A zero id means no id.
+// replace updates the index when the topic id in a ledger entry changes. The arguments are the old id and the new id, and a zero id means
+// none. replace reports whether an id was added to the index or removed from it.
 func (s *topicIDIndex) replace(was, is ID, topic string) (changed bool) {
 	if was == is {
 		return false

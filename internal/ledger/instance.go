@@ -24,24 +24,26 @@ type Instance struct {
 	// ServesUntil is when the instance stops serving mirrored topics unless it renews this entry. The instance enforces this time itself
 	// ([View.ServeUntil]).
 	ServesUntil time.Time `json:"servesUntil"`
-	// Applied holds, for each partition of the ledger topic, the offset up to which the instance has applied the ledger. The instance
-	// reports these offsets only after all client writes that it forwarded earlier have got their responses (H10). Applied is empty until
-	// the first report.
+	// Applied holds, for each partition of the ledger topic, the offset up to which the instance has read the ledger. It is empty until the
+	// first report.
+	//
+	// The instance reports an offset only when all client writes that it forwarded before reading that far have got their responses. So if
+	// an entry below the offset forbids writes, no write of this instance is still in flight (H10).
 	Applied []int64 `json:"applied,omitempty"`
 
 	// supportsMoves is set if the instance reads the ledger entries that clients need to move between clusters. It is stored by appending
 	// movesSuffix to Version.
 	supportsMoves bool
-	// supportsPrepared is set if the instance delays a failover that a switch has requested in advance. It is stored by appending
-	// preparedSuffix to Version.
+	// supportsPrepared is set if the instance can accept a failover command in advance, and delay it until the switch has decided to move
+	// the clients. It is stored by appending preparedSuffix to Version.
 	supportsPrepared bool
 	supportsSeats    bool // whether the instance translates group members to their seats
 	release          string
 }
 
 // unreadableInstance returns a placeholder for an instance whose ledger entry can't be decoded, for example because a newer release wrote
-// it. That instance has just renewed its entry, so it is running. The other instances must therefore wait, as usual, until it has confirmed
-// changes in the ledger (H10).
+// it. That instance has just written its entry, so it is running. The placeholder acknowledges nothing. So work that needs every running
+// instance's acknowledgement, such as a truncation, waits for that instance (H10).
 func unreadableInstance(id string, until time.Time) *Instance {
 	const unknown = "not known: its record can't be read here"
 	return &Instance{ID: id, Version: unknown, Lease: until, ServesUntil: until, supportsMoves: true, release: unknown}
@@ -64,8 +66,8 @@ func (i *Instance) Site() (cluster string, paired bool) {
 // SupportsTimedLifts reports whether the instance lets a lift of zero_loss last for the time that an operator has given.
 func (i *Instance) SupportsTimedLifts() bool { return i.Mirrors[siteEntry]["lifts"] != "" }
 
-// SupportsBounds reports whether the instance's release supports bounds for zero_loss. A bound is a ledger entry with a position beyond
-// which a front shows no records to clients.
+// SupportsBounds reports whether the instance's release stores bounds for zero_loss. A bound is an upper limit for the records that a front
+// shows to clients, and is stored in the ledger.
 func (i *Instance) SupportsBounds() bool { return i.Mirrors[siteEntry]["bounds"] != "" }
 
 // MirrorNames yields the names of the mirrors that the instance declares.
@@ -77,8 +79,8 @@ func (i *Instance) MirrorNames(yield func(string) bool) {
 	}
 }
 
-// WithSite returns a copy of mirrors with the instance's site added. The result is the [Instance.Mirrors] of an instance in an installation
-// at two sites.
+// WithSite returns a copy of mirrors, a value for [Instance.Mirrors], with an added key that names the instance's site. An instance needs
+// that key in an installation at two sites. The site is stored in this map because earlier releases would refuse a new field.
 func WithSite(mirrors map[string]map[string]string, cluster string) map[string]map[string]string {
 	out := map[string]map[string]string{siteEntry: {"cluster": cluster, "lifts": "last", "bounds": "kept", "seats": "classic consumer"}}
 	maps.Copy(out, mirrors)
@@ -136,9 +138,11 @@ func AllSupportMoves(instances []*Instance, now time.Time) bool {
 	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsMoves && i.mayServe(now) })
 }
 
-// preparedSuffix is appended to an instance's stored version, before movesSuffix, if the instance supports prepared failovers
-// ([Origin.Prepared]). Such an instance delays the failover until the switch has decided to move the clients. An instance without the
-// suffix would carry the failover out before the fronts make requests wait.
+// preparedSuffix is appended to an instance's stored version if the instance supports failover commands that a switch stores in advance
+// ([Origin.Prepared]). Such an instance delays the command until the switch has decided to move the clients. An instance without the suffix
+// would fail over too early, before the fronts make requests wait.
+//
+// In the stored version, preparedSuffix stands before movesSuffix.
 const preparedSuffix = "+prepared"
 
 // AllSupportPrepared reports whether every instance that may be running supports prepared failovers ([Origin.Prepared]). A switch requests
@@ -147,7 +151,8 @@ func AllSupportPrepared(instances []*Instance, now time.Time) bool {
 	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsPrepared && i.mayServe(now) })
 }
 
-// AllSupportSeats reports whether every instance that may still be serving clients translates group members to their seats.
+// AllSupportSeats reports whether every instance that may still be serving clients runs a release that lets consumers take over their
+// seats.
 func AllSupportSeats(instances []*Instance, now time.Time) bool {
 	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsSeats && i.mayServe(now) })
 }

@@ -13,8 +13,10 @@ import (
 )
 
 // MissingAcks returns the ids of the instances that have not yet acknowledged a partition's newest state. Such an instance has not read
-// that state from the ledger, or still has earlier client writes in flight. Unless all is set, MissingAcks skips an instance whose lease
-// ended more than [timing.LateWrite] ago. Callers set all for topics that are mirrored with support for unclean leader elections.
+// that state from the ledger, or still has earlier client writes in flight.
+//
+// An instance whose lease ended more than [timing.LateWrite] ago is normally left out. Pass true to include such instances too. Callers do
+// that for topics that are mirrored with unclean_leader_election.
 func MissingAcks(instances []*Instance, p *Partition, all bool, now time.Time) []string {
 	n := PartitionOf(p.Topic, p.Partition)
 	var ids []string
@@ -85,8 +87,11 @@ func NewRegistrar(o RegistrarOptions) *Registrar {
 	}
 }
 
-// Run registers the instance once the ledger has been read to its end, and then keeps renewing the lease. Run also acknowledges the ledger
-// entries for which other instances wait. When ctx ends, Run deregisters the instance, and [View.Fresh] becomes false.
+// Run registers the instance once the ledger has been read to its end. The registration expires unless it is renewed, so Run keeps
+// rewriting it. Each rewrite reports how far the instance has read the ledger. Run rewrites early after reading an entry that all instances
+// must acknowledge, such as a truncation.
+//
+// When ctx ends, Run deregisters the instance, and [View.Fresh] becomes false.
 func (r *Registrar) Run(ctx context.Context) error {
 	if err := r.o.View.WaitReady(ctx); err != nil {
 		return nil
@@ -129,8 +134,9 @@ func (r *Registrar) ackNeeded() bool {
 	return false
 }
 
-// renew writes the instance's entry with a new lease. It first takes the offsets up to which the ledger has been applied, and then waits
-// for the client writes in flight. The entry acknowledges only the offsets from before that wait.
+// renew rewrites the instance's registration with a later expiry time, and reports in it how far the instance has read the ledger. The
+// report promises that no client write that was forwarded under older entries is still in flight (H10). So renew first remembers the ledger
+// offsets, then waits for the writes in flight, and then reports the remembered offsets.
 func (r *Registrar) renew(ctx context.Context) error {
 	v := r.o.View
 	applied := make([]int64, Partitions)
@@ -149,7 +155,7 @@ func (r *Registrar) renew(ctx context.Context) error {
 	err := r.o.Drain(dctx)
 	cancel()
 	if err != nil {
-		// Renew the lease anyway. A later renewal will acknowledge the offsets.
+		// Client writes are still in flight, so the instance can't report yet that it has read the ledger further. Renew only the lease.
 		r.o.Logger.Warn("client writes forwarded before are not answered yet", "instance", r.o.ID, "err", err)
 	} else {
 		next.Applied = applied

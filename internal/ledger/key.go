@@ -28,8 +28,9 @@ func (k Kind) isGlobal() bool {
 	return k != KindPartitionState && k != KindCheckpoint && k != KindCommand
 }
 
-// Key is a parsed key of the ledger topic. Topic names can't contain a slash, so the slashes identify the kind for any
-// topic name. For example, "i/3" is partition 3 of a topic named i.
+// Key is the parsed key of a ledger entry: the entry's kind, and what the entry is about. A topic's name can't be mistaken for a kind's
+// prefix, because topic names contain no slash. For example, "i//3" is the instance with the id 3, while "i/3" is partition 3 of a topic
+// named i.
 type Key struct {
 	Kind      Kind
 	Topic     string

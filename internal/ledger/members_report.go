@@ -11,15 +11,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// memberReportNote holds the group members that an instance has seen in clients' requests, for a switch. Its subject is heard.INSTANCE.
+// memberReportNote holds the group members that an instance has seen in clients' requests, for a switch. The instance's id replaces the *
+// in the name.
 var memberReportNote = Declare[MemberReport]("heard.*", PerInstance, "9952a59d")
 
 // MemberReport is the ledger entry in which an instance lists the consumer group members that use its fronts. The instance writes the
 // report during a switch, so that the switch can create seats for those members.
 type MemberReport struct {
 	Attempt int64 `json:"attempt"`
-	// Seq is the sequence number of the switch state that the report responds to. If both clusters' ledgers store the switch, the number is
-	// that of the ledger in which the switch is decided.
+	// Seq is the sequence number of the switch state that the report responds to. Both clusters' ledgers may store the switch, each with
+	// its own numbers. Seq then comes from the ledger of the cluster that the clients move to.
 	Seq     int64 `json:"seq"`
 	Partial bool  `json:"partial,omitempty"`
 	// Members is a list of [seats.AcceptedMember] in JSON, compressed with gzip.
@@ -29,8 +30,8 @@ type MemberReport struct {
 // maxUnpackedBytes limits the size of a decompressed list of group members. The limit is far above what a [seats.MemberTable] holds.
 const maxUnpackedBytes = 64 << 20
 
-// Note returns the report as a ledger entry of the given instance. The entry lists as many of the group members in changes as fit into
-// [MaxNoteBytes].
+// Note returns a ledger entry in which the given instance reports the consumer group members that use its fronts. If the list of members
+// doesn't fit into [MaxNoteBytes], Note shortens the list and marks it as partial.
 func (h MemberReport) Note(mirror, instance string, changes seats.MemberChanges) *Note {
 	h.Partial = changes.Partial
 	for all := changes.Sightings; ; all, h.Partial = all[:len(all)*3/4], true {

@@ -13,8 +13,9 @@ type MirrorSettings struct {
 	// Deleted says that the mirror no longer runs. The states of its partitions stay in the ledger, because they are needed if mirroring
 	// later starts again in either direction.
 	Deleted bool `json:"deleted,omitempty"`
-	// UncleanElections turns the support for the source's unclean leader elections on or off. If it is nil, the configuration applies.
-	// TopicUncleanElections overrides it per topic.
+	// UncleanElections says what happens when the source loses records in an unclean leader election. If it is true, Lockstep hides those
+	// records in the copy too. If it is false, the partition becomes FAILED. If it is nil, the configuration applies. TopicUncleanElections
+	// overrides it per topic.
 	UncleanElections      *bool           `json:"uncleanElections,omitempty"`
 	TopicUncleanElections map[string]bool `json:"topicUncleanElections,omitempty"`
 

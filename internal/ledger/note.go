@@ -53,8 +53,8 @@ func (n *Note) matches(pattern string) bool {
 // Tombstone returns a Note that deletes n from the ledger when it is written.
 func (n *Note) Tombstone() *Note { return &Note{Subject: n.Subject, ID: n.ID} }
 
-// Topic returns the name of the topic that the note is about, or "". If this release has not declared the note's subject, Topic returns the
-// id up to its first slash.
+// Topic returns the name of the topic that the note is about, or "". If this release doesn't know the kind of note, Topic assumes that n.ID
+// begins with a topic, and returns n.ID up to its first slash.
 func (n *Note) Topic() (topic string) {
 	switch n.Scope() {
 	case PerTopic, PerPartition, PerOriginal, AfterTopic, Undeclared:

@@ -13,19 +13,20 @@ import (
 // the note is removed, and whether the note is copied when the ledger is moved or imported.
 type Scope uint8
 
-// These are the scopes. The comment of each scope is printed in docs/internals/notes.md.
+// These scopes say what a ledger note belongs to, and so when it is removed. The comment of each scope is printed in
+// docs/internals/notes.md.
 const (
 	Undeclared   Scope = iota // Another release wrote the note, and this release doesn't know its subject.
-	PerTopic                  // The note's id is a topic, alone or followed by a slash. The note ends with that topic.
-	PerPartition              // The note's id is a partition's key. The note ends with the partition's topic.
-	PerTopicID                // The note's id begins with the brokers' id of a topic and a slash. The note ends with that topic.
-	PerOriginal               // Like `PerTopic`, but the note stays if the copy is lost, as the records are mirrored again.
+	PerTopic                  // The note's id is a topic, alone or followed by a slash. The note is deleted with that topic.
+	PerPartition              // The note's id is a partition's key. The note is deleted with the partition's topic.
+	PerTopicID                // The note's id begins with the brokers' topic id and a slash. The note is deleted with that topic.
+	PerOriginal               // Like `PerTopic`, but if only the destination's topic is lost, the note stays for the next copy.
 	AfterTopic                // The note's id begins with a topic. The note outlives the topic, and its writer removes it.
 	PerMirror                 // The note's id names a mirror. The note stays until its writer replaces or removes it.
 	PerInstance               // The note belongs to an instance, and is removed when the instance has ended.
 	PerTask                   // The note is for one failover, switch, drill, creation or deletion, and is removed long after.
 	PerCluster                // The ledger has only one such note, which is never removed.
-	PerLedger                 // The note describes the ledger's own topic, so an import or a move doesn't copy it unchanged.
+	PerLedger                 // The note describes the ledger topic itself, and is dropped or reset on an import or a renaming.
 )
 
 // Subject is a typed handle for one kind of general-purpose ledger entry ([Note]). It creates, looks up and decodes the notes of that kind,
@@ -35,21 +36,22 @@ type Subject[T any] struct {
 	loose bool
 }
 
-// Declare declares a kind of ledger note. A * in the name is a placeholder that [Subject.With] fills in. since is the Git commit that first
-// wrote such notes.
+// Declare declares a kind of general-purpose ledger entry ([Note]). A * in the name is a placeholder that [Subject.With] fills in. scope
+// says what the notes belong to, and so when they are removed. since is the Git commit that first wrote such notes.
 //
 // Assign the result to a package-level variable whose comment begins "NAME holds". `make docs` finds these variables, and generates
-// [Note.Scope] and the table in docs/internals/notes.md from them. So every program knows the scope of each subject, whichever packages it
-// links.
+// [Note.Scope] and the table in docs/internals/notes.md from them. Because Note.Scope is generated, it also works for notes that are
+// declared in packages that a program doesn't import.
 func Declare[T any](name string, scope Scope, since string) Subject[T] { //nolint:revive // the generator reads scope and since
 	return Subject[T]{name: name}
 }
 
-// Loose returns a subject that ignores unknown fields in its notes, so that a later release can add fields. Without Loose, a note with an
-// unknown field is unreadable.
+// Loose returns a copy of s that ignores unknown JSON fields when it decodes a ledger entry, so that a later release can add fields.
+// Without Loose, an entry with an unknown field is unreadable.
 func (s Subject[T]) Loose() Subject[T] { return Subject[T]{s.name, true} }
 
-// With returns the subject whose name has part in place of the *.
+// With returns a copy of s in which the given text replaces the placeholder * in the name. For example, "member.*" can become "member.a"
+// for the instance a.
 func (s Subject[T]) With(part string) Subject[T] {
 	return Subject[T]{strings.Replace(s.name, "*", part, 1), s.loose}
 }
@@ -77,11 +79,11 @@ func (s Subject[T]) New(id string, value T) *Note {
 	return n
 }
 
-// Tombstone returns a note that, when written, deletes the subject's note with the given id.
+// Tombstone returns a note that, when written, deletes the ledger entry of this kind with the given id.
 func (s Subject[T]) Tombstone(id string) *Note { return &Note{Subject: s.name, ID: id} }
 
-// Notes is an interface for looking up general-purpose ledger entries ([Note]) by subject and id. [View], an instance's in-memory copy of
-// the ledger, implements it.
+// Notes is an interface for looking up a general-purpose ledger entry ([Note]) by its kind (the subject) and its id. [View], an instance's
+// in-memory copy of the ledger, implements it.
 type Notes interface {
 	Note(subject, id string) *Note
 }
@@ -100,8 +102,8 @@ func (s Subject[T]) Any(v *View) bool {
 	return ok
 }
 
-// All returns the subject's notes, sorted by id. If the subject's name ends with .*, All returns the notes of every subject that matches
-// the name.
+// All returns all ledger notes of this kind, sorted by id. If the kind's name ends with the wildcard .*, All returns the notes of every
+// kind that matches the name.
 func (s Subject[T]) All(v *View) (out []*Note) {
 	if notes, ok := v.notesBySubject.Load(s.name); ok {
 		for _, n := range notes.(*subjectNotes).Range {

@@ -14,9 +14,11 @@ type Tail struct {
 	PEnd      int64 // the destination broker's offset at which the last visible batch ends
 	PEpoch    int32 // the destination's leader epoch when this end was observed
 	EverShown int64 // EverShown is an upper limit for the offsets that clients have ever been shown. It is at least Position.
-	Sure      bool  // Sure is set if EverShown is certain, because the mirror has requested the source's end offset.
-	// Gen is the generation number of the range of the log to which the mirror was appending. [Partition.Tail] uses the number to detect an
-	// outdated Tail.
+	// Sure is set once this instance has fetched the partition from the source. Until then EverShown may be too low, because another
+	// instance may have shown higher offsets.
+	Sure bool
+	// Gen is the generation that the mirror was writing into the headers of new batches. That number rises when the log is truncated, for
+	// example, so [Partition.Tail] uses it to detect an outdated Tail.
 	Gen int16
 	// Newest is the newest leader epoch that the log had when this Tail was published. [Partition.Tail] uses it to detect a Tail that is
 	// newer than the partition's snapshot of the ledger.

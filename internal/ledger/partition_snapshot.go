@@ -38,7 +38,8 @@ type Partition struct {
 // Pending reports whether the partition has a command that has not been carried out yet. p.Record must not be nil.
 func (p *Partition) Pending() bool { return p.Command != nil && p.Command.Seq > p.Record.CommandSeq }
 
-// Desired returns the state that was last requested for the partition, also by a command that is still pending. p.Record must not be nil.
+// Desired returns the state that was last requested for the partition, even if that request has not been carried out yet. p.Record must not
+// be nil.
 func (p *Partition) Desired() State {
 	if p.Pending() && p.Command.Desired != "" {
 		return p.Command.Desired
@@ -64,12 +65,12 @@ func (p *Partition) Flows() bool {
 	return p.Record.State == epoch.StateMirroring || p.Record.State == epoch.StateEpochFencing
 }
 
-// Tail returns the log end that this instance's mirror has published, if that end matches this snapshot. Otherwise the result's Known is
-// false.
+// Tail returns the current end of the partition's log, which this instance keeps in memory while it mirrors the partition. That end changes
+// independently of p, which is a snapshot of the ledger. The result's Known is false if there is no such end, or if it doesn't fit p:
 //
-// An end that is older than the snapshot doesn't match if the log has since been truncated, or mirrored by another instance. That end may
-// include batches that are now hidden. An end that is newer than the snapshot doesn't match if it has a new leader epoch. The snapshot
-// would assign that epoch's records to the previous epoch.
+//   - The end is too old if p shows that the log has since been truncated, or mirrored by another instance. The end may then include
+//     batches that are now hidden.
+//   - The end is too new if it has a leader epoch that p doesn't list yet. p would assign that epoch's records to the previous epoch.
 func (p *Partition) Tail() Tail {
 	if p.Live == nil || p.Log == nil || p.Log.Open() == nil {
 		return Tail{}
@@ -114,7 +115,8 @@ func (s *partitionSlot) setState(r *PartitionState, err error) {
 		s.state = nil
 		s.stateErr = nil
 		s.highestStateEpoch = 0
-		s.local = newLocalState() // A later state under this key will describe another log.
+		// The partition was deleted. Drop its end and status, so that they aren't applied to a new partition of the same name.
+		s.local = newLocalState()
 	case r.StateEpoch <= s.highestStateEpoch:
 		// A Writer raises StateEpoch by one with each write. This entry's StateEpoch has not risen, so the ledger must have lost writes.
 		s.state = nil

@@ -50,8 +50,8 @@ func (id *ID) UnmarshalText(b []byte) error {
 // shared, so change only the copy that [PartitionState.Next] returns.
 type PartitionState = Record
 
-// Record is the ledger entry with the state of one mirrored partition, and not a Kafka record. Code calls it [PartitionState].
-// The type keeps this name because a released signature of package mirror has it.
+// Record is the ledger entry with the state of one mirrored partition. Use its alias [PartitionState], which can't be mistaken for a Kafka
+// record. The name Record remains only because the public API of package mirror contains it.
 type Record struct {
 	V         int // the format version that was read; Encode ignores it
 	Mirror    string
@@ -66,8 +66,8 @@ type Record struct {
 	StateEpoch int64
 	Error      string // why the partition is FAILED; while STOPPED, why the newest failback was refused
 	Retries    int    // the number of retries since the last success
-	// Causes is derived from Error and Left.Why when the entry is decoded. Encode ignores it, so it is set only in a state that was read
-	// from the ledger.
+	// Causes holds flags that say why mirroring failed, or why the failover could not catch up. The flags are not stored. Decoding derives
+	// them from Error and Left.Why, so they are set only in a state that was read from the ledger.
 	Causes FailureCauses
 
 	Log epoch.Log // Log maps the brokers' offsets and leader epochs to those that clients see.
@@ -82,11 +82,12 @@ type Record struct {
 	// CopyFrom is when the mirror last began to copy a compacted topic from the source's log start offset, whether or not that copy is
 	// finished. It is zero if unknown (M26).
 	CopyFrom time.Time
-	// Plain is set if the topic's cleanup.policy may have lacked compact at some time since the log was begun or last rebuilt in full
-	// ([epoch.Book.Plain]).
+	// Plain is set if the topic may have been uncompacted for some time since the log was begun or last rebuilt in full. During that time,
+	// no instance checked for hidden records, in whose favour compaction could remove visible ones ([epoch.Book.Plain]).
 	Plain bool
 
-	Lineage       string // a random id for one unbroken history of the log (H7)
+	// Lineage is a random id for the log's current history. A new id is chosen when the log is replaced, or truncated for a failback (H7).
+	Lineage       string
 	TopicID       ID     // the topic's id in this cluster, the destination (M22)
 	SourceTopicID ID     // zero when the source has no topic ids
 	SourceCluster string // the source's cluster id
@@ -96,9 +97,10 @@ type Record struct {
 	DiscardLocal bool // whether the failback may drop this cluster's diverged records
 
 	CommandSeq int64 // the Seq of the newest [Command] that has been handled
-	// Past lists the earlier histories of this log, and how much of each remains. SourcePast does the same for the source's log.
-	// SourceLineage is the id of the source log's current history. SourceLineage is "" if the source's ledger had no state for the
-	// partition during LOG_ALIGNMENT.
+	// Past lists the values that Lineage had before earlier truncations, each with the offset below which the log is unchanged since then.
+	//
+	// SourceLineage and SourcePast are the Lineage and the Past of the source's log. SourceLineage is "" if the source's ledger had no
+	// state for the partition during LOG_ALIGNMENT.
 	Past          []epoch.Past
 	SourceLineage string
 	SourcePast    []epoch.Past
@@ -108,9 +110,9 @@ type Record struct {
 	// CutAt is the StateEpoch with which the log's latest truncation was stored. A checkpoint with a lower StateEpoch may refer to offsets
 	// that no longer exist.
 	CutAt int64
-	// Checked is the broker's latest leader epoch under which Lockstep has verified the log of a STOPPED partition. The log must still
-	// reach the offset at which clients' writes begin (H4, F5). Under a later leader epoch, clients get retriable errors until Lockstep has
-	// verified the log again.
+	// Checked is the broker's latest leader epoch under which the log of a STOPPED partition has passed a check for lost records. The check
+	// is that the log still reaches the offset at which clients' writes begin (H4, F5). Under a later leader epoch, clients get retriable
+	// errors until Lockstep has repeated the check.
 	Checked int32
 }
 
@@ -129,8 +131,8 @@ type FailureCauses struct {
 type Truncation struct {
 	From int64 `json:"from"`
 	End  int64 `json:"end"`
-	// Same is normally 0. It is set if the truncation had to begin earlier than the clusters' logs diverge, in order to hide a whole
-	// transaction (R7). It is then the offset up to which the logs agreed.
+	// Same is normally 0. To hide a whole transaction, a failback may have to hide some records that both clusters share (R7). Same is then
+	// the offset up to which the two logs agreed, and is above From.
 	Same int64 `json:"same,omitempty" since:"5"`
 }
 
@@ -165,7 +167,7 @@ func (r *PartitionState) Begun() bool { return !r.TopicID.IsZero() || len(r.Log.
 func (r *PartitionState) Next() *PartitionState {
 	n := *r
 	n.StateEpoch++
-	n.Causes = FailureCauses{} // The causes would become wrong if the caller changed the texts from which they are derived.
+	n.Causes = FailureCauses{} // Clear Causes. It is derived from Error and Left.Why, which the caller may change.
 	n.Path = slices.Clone(r.Path)
 	n.Pairs = slices.Clone(r.Pairs)
 	n.Past = slices.Clone(r.Past)

@@ -21,8 +21,8 @@ import (
 // All ledger entries of a switch have the mirror's name as their id, so they go to the same partition of the ledger topic. An instance that
 // has read its own entry back has therefore read all earlier entries of that switch.
 var (
-	// switchNote holds a proposal for a switch's state. Each proposal has its own subject, switch.SEQ.RANDOM, so that compaction can't
-	// change which proposal came first.
+	// switchNote holds a proposed next state of a switch. If instances propose different states at once, the first proposal in the ledger
+	// wins. Each proposal has a key of its own, with switch.SEQ.RANDOM, so that compaction can't change which proposal came first.
 	switchNote = Declare[Switch]("switch.*", PerMirror, "9fd705b")
 	// switchAckNote holds an instance's acknowledgement of a switch's state. Its subject is member.INSTANCE.
 	switchAckNote = Declare[SwitchAck]("member.*", PerInstance, "9fd705b")
@@ -51,9 +51,9 @@ type Switch struct {
 type SwitchAck struct {
 	Seq   int64 `json:"seq"`             // the sequence number of the state that the instance has put into effect
 	Front bool  `json:"front,omitempty"` // whether the instance serves a front; if so, every switch waits for it
-	// Error normally says why the instance can't put the state Seq into effect. In two cases, Error instead names a client whose writes
-	// keep the fronts from reaching FENCED. The cases are that the state Seq is FREE or POINTED, and that a later state is not in effect
-	// yet.
+	// Error normally says why the instance can't put the state Seq into effect. While the switch's state is FREE or POINTED, Error may
+	// instead name a client whose writes would delay FENCED. While the instance has yet to acknowledge FENCED, Error may name a client
+	// whose writes are delaying that acknowledgement.
 	Error string `json:"error,omitempty"`
 	// These fields describe the clients of the instance's fronts, since the fronts last began to make requests wait for a switch.
 	Connections int   `json:"connections,omitempty"`
@@ -72,16 +72,18 @@ type cachedSwitch struct {
 // switchCache holds each mirror's current switch state and the instances' acknowledgements of it, decoded from the ledger. View.mu guards
 // the ordinary maps.
 type switchCache struct {
-	states              sync.Map                        // mirror → *cachedSwitch
-	proposals           map[noteKey]int64               // the Seq of each proposal in the ledger
-	acks                map[string]map[string]SwitchAck // by mirror and instance
-	frontDeregisteredAt map[string]time.Time            // by mirror, when this instance last read the removal of a front's acknowledgement
+	states    sync.Map                        // mirror → *cachedSwitch
+	proposals map[noteKey]int64               // the Seq of each proposal in the ledger
+	acks      map[string]map[string]SwitchAck // by mirror and instance
+	// by mirror, when this instance last read from the ledger that a front had deregistered
+	frontDeregisteredAt map[string]time.Time
 	changed             chan struct{}
 	lastInboundMillis   atomic.Int64 // when a switch was last about to move clients to this cluster, in Unix ms
 }
 
-// apply updates the cache with the ledger entry n, or with the entry's removal if n is nil. An instance changes a switch's state by writing
-// a proposal with the next sequence number, Seq. The cached state never goes back, not even if the ledger loses writes.
+// apply updates the cached switch states and acknowledgements with the ledger entry n, or with the entry's removal if n is nil. If n
+// proposes a state with a higher sequence number (Seq) than the cached state's, that state becomes the current one. An older state never
+// replaces a newer one, even if the ledger loses writes.
 func (s *switchCache) apply(k noteKey, n *Note, offset int64) {
 	if id, ok := matchWildcard(switchAckNote.name, k.subject); ok {
 		s.applyAck(k.id, id, n)
@@ -139,8 +141,9 @@ func (s *switchCache) notifyChanged() {
 func (s *switchCache) applyAck(mirror, escaped string, n *Note) {
 	id, err := url.PathUnescape(escaped)
 	if n == nil || err != nil {
-		// This instance may never have read the deleted acknowledgement, because compaction had already removed it or because the instance
-		// began reading later. In that case, assume that the acknowledgement came from an instance with a front.
+		// An instance has deleted its acknowledgement of the switch's state. The deleted entry said whether that instance had a front. This
+		// instance may never have read the entry, for example because compaction had removed it. In that case assume a front, so that a
+		// front that is only restarting isn't treated as gone (W38).
 		if was, known := s.acks[mirror][id]; was.Front || !known {
 			s.frontDeregisteredAt[mirror] = time.Now()
 		}
@@ -167,8 +170,9 @@ func (s *switchCache) state(mirror string) Switch {
 // Switch returns the state of a mirror's switch. It takes no lock.
 func (v *View) Switch(mirror string) Switch { return v.switches.state(mirror) }
 
-// SwitchChanged returns a channel that is closed at the next change of a switch's state or of an acknowledgement. It is also closed when an
-// instance queries or reports the number of forwarded records ([Passed]).
+// SwitchChanged returns a channel that is closed at the next change of a ledger entry that switches wait for. Such an entry is a switch's
+// state, or an instance's confirmation of that state. It can also be a query or a report about how many records the fronts have forwarded
+// ([Passed]).
 func (v *View) SwitchChanged() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -194,12 +198,13 @@ func (v *View) SwitchAcks(mirror string) map[string]SwitchAck {
 	return maps.Clone(v.switches.acks[mirror])
 }
 
-// HasFront reports whether a mirror has a front, or had a front that may only be restarting (W38).
+// HasFront reports whether a mirror has a front. A front that may be in the middle of a restart counts too (W38).
 //
-// An instance removes its [SwitchAck] when it shuts down. After a restart, the instance already acts on the ledger before it has stored a
-// new SwitchAck. So a missing SwitchAck alone doesn't show that the front is gone. The front is treated as gone only after some instance
-// has run for a while without the front. The time of each removal is remembered when the removal is read from the ledger. So the result
-// doesn't depend on when HasFront is first called.
+// A front is registered in the ledger through its instance's [SwitchAck], which the instance removes when it shuts down. After a restart,
+// the instance acts on the ledger before it has registered the front again. So a deregistered front counts as gone only after
+// [timing.FrontRestartGrace], and only if some instance has been running for that long.
+//
+// The grace period begins when this instance reads the deregistration, not when HasFront is first called.
 func (v *View) HasFront(mirror string, now time.Time) bool {
 	v.mu.Lock()
 	deregisteredAt := v.switches.frontDeregisteredAt[mirror]
@@ -222,8 +227,9 @@ func (p *Partition) Prepared() bool {
 	return p.Mark() > 0 && p.Command.By.Prepared && p.Record.State != epoch.StateStopped
 }
 
-// Mark returns the sequence number of the switch state in which the partition's newest command was given ([Origin.Mark]). It returns 0 if
-// the command has nothing to do with a switch.
+// Mark returns the number that links the partition's newest command to a switch, or 0 if the command has nothing to do with a switch. The
+// ledger numbers a switch's states consecutively, and a command carries the number of the state in which the switch gave it
+// ([Origin.Mark]).
 func (p *Partition) Mark() int64 {
 	switch {
 	case p == nil || p.Command == nil || p.Record == nil:
@@ -275,7 +281,8 @@ func (w *Writer) Propose(ctx context.Context, mirror string, next Switch) error 
 	return ErrOvertaken
 }
 
-// outdatedProposals returns tombstones for the proposals of a switch's earlier states.
+// outdatedProposals returns tombstones for the ledger entries that proposed earlier states of a mirror's switch. Each change of a switch's
+// state is written under a new key, so compaction alone would never remove these entries.
 func (v *View) outdatedProposals(mirror string) (es []entry) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -294,8 +301,8 @@ func (w *Writer) PutSwitchAck(ctx context.Context, mirror, instance string, ack 
 	return w.PutNotes(ctx, append(notes, switchAckNote.With(url.PathEscape(instance)).New(mirror, ack))...)
 }
 
-// instanceTombstones returns tombstones for the ledger entries that an instance has written for switches: its acknowledgements, its reports
-// and its queries.
+// instanceTombstones returns tombstones for all ledger entries that an instance has written for switches. They include its confirmations of
+// switch states, and its reports of group members, written topics and forwarded records.
 func (v *View) instanceTombstones(instance string) (es []entry) {
 	es = v.passedTombstones(instance)
 	v.mu.Lock()

@@ -17,8 +17,11 @@ var (
 	ProducersNote = Declare[producers.FailoverState]("producers", PerPartition, "9fd705b")
 )
 
-// noteCache holds, in decoded form, the ledger entries that the proxy needs for clients' requests, so that the proxy's event loops don't
-// have to parse JSON. These are the topic ids that clients see, the producers' states at a failover, the detaches and the fills.
+// noteCache keeps some ledger entries in decoded form, so that the proxy doesn't have to parse JSON for clients' requests. It contains:
+//
+//   - the topic ids that clients see
+//   - the producers' states at a failover
+//   - the states of detaches and fills
 type noteCache struct {
 	shownIDs           sync.Map     // topic → ID
 	failoverProducers  sync.Map     // PartitionKey → the producers' states at the failover
@@ -28,7 +31,8 @@ type noteCache struct {
 }
 
 // cacheNote updates the cache of decoded entries with n, or with the entry's removal if n is nil. If n is unreadable, the entry's previous
-// value stays in use. The exception is an unreadable [Detachment], which closes its topic to clients. The caller holds v.mu.
+// value stays in use. The exception is an unreadable state of a detach ([Detachment]), after which the proxy refuses reads and writes of
+// that topic. The caller holds v.mu.
 func (v *View) cacheNote(k noteKey, n *Note) {
 	var err error
 	switch k.subject {
@@ -81,8 +85,8 @@ func (m *noteCache) applyProducers(key string, n *Note) error {
 		return err
 	}
 	if IsDrillTopic(key) {
-		// No client moves in a drill, so a drill must not count as a failover. Otherwise the proxy would stop fencing the members of real
-		// groups.
+		// No client moves in a drill, so a drill must not count as a failover. For a while after a failover, the proxy replaces errors such
+		// as FENCED_INSTANCE_ID, so that moved consumers rejoin their groups. A drill must not cause that for real groups.
 		return nil
 	}
 	m.failoverProducers.Store(key, s)
@@ -93,7 +97,7 @@ func (m *noteCache) applyProducers(key string, n *Note) error {
 // TopicIDs holds the two Kafka topic ids of a mirrored topic: the id that this cluster's brokers use, and the id that the proxy shows to
 // clients in its place.
 type TopicIDs struct {
-	Own   ID // the brokers' id; zero while no partition's state in the ledger contains it
+	Own   ID // the brokers' id; zero if the ledger doesn't have it
 	Shown ID // the id that clients see; zero if they see Own
 }
 
@@ -111,7 +115,8 @@ func (v *View) TopicIDs(topic string) (ids TopicIDs) {
 	return ids
 }
 
-// OwnID translates a topic id that a client saw through this cluster's Lockstep into the brokers' id (W1).
+// OwnID returns the brokers' id of a topic, given the id that a client has seen. The proxy may show clients another id than the brokers',
+// so that the topic keeps its id when the clients move here from the source (W1).
 func (v *View) OwnID(topic string, seen ID) ID {
 	if ids := v.TopicIDs(topic); !seen.IsZero() && seen == ids.Shown {
 		return ids.Own

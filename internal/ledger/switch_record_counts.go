@@ -57,14 +57,15 @@ type PassedQuery struct {
 	Query    QueryID `json:"question"`
 }
 
-// PassedReport is the ledger note in which an instance reports how many records its fronts have forwarded to a cluster. One report responds
-// to the newest [PassedQuery] of every instance.
+// PassedReport is the ledger entry in which an instance reports how many records its fronts have forwarded to a cluster. The counts help to
+// detect producers that bypass the fronts. Other instances request the report with a [PassedQuery], and one report responds to all of them.
 type PassedReport struct {
 	Queries map[string]QueryID `json:"to"`               // the queries that the report responds to, by querying instance
 	Passed  *Passed            `json:"passed,omitempty"` // nil if the instance can't give its counts
 }
 
-// Note returns the query as a ledger note. side selects the cluster whose counts are wanted.
+// Note returns a ledger entry that asks the other instances how many records their fronts have forwarded to a cluster. side selects the
+// cluster.
 func (a PassedQuery) Note(side epoch.Side) *Note {
 	return passedQueryNote.With(url.PathEscape(a.Instance)).New(side.String(), a)
 }
@@ -79,7 +80,8 @@ func (a PassedReport) Note(side epoch.Side, instance string) *Note {
 	return n
 }
 
-// PassedQueries returns each instance's newest query for the record counts of one cluster.
+// PassedQueries returns the queries in which instances ask each other how many records their fronts have forwarded (passed) to one cluster.
+// The map has the newest query of each querying instance.
 func (v *View) PassedQueries(side epoch.Side) map[string]QueryID {
 	all := map[string]QueryID{}
 	for _, n := range passedQueryNote.All(v) {
@@ -113,7 +115,8 @@ func isPassedSubject(subject string) bool {
 	return isQuery || isReport
 }
 
-// passedTombstones returns tombstones for an instance's queries and reports of record counts.
+// passedTombstones returns tombstones for the entries in which an instance has asked, or has reported, how many records the fronts have
+// forwarded.
 func (v *View) passedTombstones(instance string) (es []entry) {
 	part := url.PathEscape(instance)
 	for _, side := range []epoch.Side{epoch.SideSource, epoch.SideDestination} {

@@ -50,8 +50,8 @@ func SwitchStates(mirror string, views [2]*View) (s sites.States) {
 // Step returns how far the switch in progress has got.
 func (c ClientLocation) Step() epoch.SwitchStep { return c.state.Step }
 
-// RoleForSeq returns the role of a partition whose newest command has the given switch sequence number. The role says who may write to the
-// partition and who may truncate it.
+// RoleForSeq returns a partition's role, which says who may write to the partition and who may truncate it. switchSeq is the partition's
+// [Partition.Mark]: the number of the switch state in which a switch last requested its failover or failback, or 0.
 func (c ClientLocation) RoleForSeq(switchSeq int64) sites.Partition {
 	return sites.NewPartition(c.state, switchSeq)
 }
@@ -68,7 +68,8 @@ func (c ClientLocation) RoleOf(p *Partition) sites.Partition {
 	return r
 }
 
-// Role returns [ClientLocation.RoleOf] for a partition, using the switch state of the partition's own mirror. It takes no lock.
+// Role returns a partition's role, which says who may write to the partition and who may truncate it. The role depends on the switch state
+// of the partition's mirror. Role takes no lock.
 func (v *View) Role(p *Partition) sites.Partition { return v.ClientLocation(p.Record.Mirror).RoleOf(p) }
 
 // WritesBlocked reports whether a switch keeps clients from writing to a STOPPED partition, for example because they write to the other
@@ -82,8 +83,8 @@ func (v *View) WritesBlocked(p *Partition) bool {
 // ([sites.Partition.FailoverDue]). p may be nil. It takes no lock.
 func (v *View) FailoverDue(p *Partition) bool { return p.Prepared() && v.Role(p).FailoverDue() }
 
-// CopyComplete reports whether a planned switch has copied all of a partition, the snapshot p shows the copy's end, and only the failover
-// is left to do.
+// CopyComplete reports whether a planned switch has copied all of a partition, so that only the failover is left to do. It also makes sure
+// that the snapshot p is recent enough to show where the copy ends.
 //
 // The copy's end and the switch's decision to move the clients are stored in different partitions of the ledger topic. So the result is
 // true only if this instance has read the whole ledger since it read the decision. CopyComplete takes no lock.
@@ -101,8 +102,8 @@ func (v *View) CopyComplete(p *Partition) bool {
 // not final yet. It takes no lock.
 func (v *View) ReadersMustWait(p *Partition) bool {
 	if v.FailoverDue(p) {
-		// The switch has moved the clients to this cluster, but the failover has yet to be carried out. Consumers from a lost source may be
-		// ahead of this log, and only the failover determines where the log ends (W35).
+		// The switch has moved the clients to this cluster, but the failover has yet to be carried out. If the source is lost, consumers
+		// may have read further there than this log reaches. They must then wait until the failover has fixed the log's final end (W35).
 		return p.Command.By.Lost
 	}
 
@@ -110,13 +111,13 @@ func (v *View) ReadersMustWait(p *Partition) bool {
 	case p.Mark() <= 0:
 		return false // The partition's newest command doesn't come from a switch.
 	case !(epoch.Book{Log: &p.Record.Log}).BeforeCut():
-		return false // The log doesn't accept clients' records. So the failover has not been stored yet, or has been undone.
+		return false // The log is still set up for mirroring. So the failover has not happened yet, or has been undone.
 	case !v.Role(p).Undecided():
 		return false // The switch can no longer be aborted, so the records that the failover has appended will stay.
 	}
-	// The failover has stored where the copy ended. Unsettled is set if a source transaction may have been open at that offset. In that
-	// case the failover has appended the records that were waiting behind the transaction. Those records are truncated if the switch is
-	// aborted, so nobody may read them yet (W15).
+	// The partition has been failed over, but the switch can still be aborted. If a source transaction may have been open at the copy's end
+	// (Unsettled), the mirror was buffering the later records. The failover has appended the committed ones to the log. An abort would
+	// truncate them again, so nobody may read them yet (W15).
 	return slices.ContainsFunc(p.Record.Pairs, func(pair LastMirrored) bool {
 		return pair.Cluster == p.Record.SourceCluster && pair.Unsettled != nil
 	})

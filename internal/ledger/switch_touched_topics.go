@@ -11,7 +11,8 @@ var touchedNote = Declare[Touched]("touched.*", PerInstance, "fb384cb9")
 // Touched is a set of topics whose logs clients may have changed through a front. A switch uses it to find the topics that were written
 // between the states ARMED and FENCED.
 type Touched struct {
-	Seq    int64       `json:"seq,omitempty"`    // in a ledger note, the sequence number of the switch's state FENCED
+	// Seq is the sequence number of the switch's state FENCED. It is set only when the set is stored in the ledger.
+	Seq    int64       `json:"seq,omitempty"`
 	Topics []TopicHash `json:"topics,omitempty"` // sorted
 	// All means that every topic must be treated as changed. It replaces Topics if the topics are too many or unknown, or if a client has
 	// created or deleted a topic.
@@ -32,8 +33,9 @@ func HashTopic(nameOrID []byte) TopicHash {
 	return h
 }
 
-// maxTouched is the most topics that a [Touched] lists. The limit bounds a connection's memory. It also keeps the list small enough for a
-// ledger entry, and for a request to the other cluster's Lockstep.
+// maxTouched is the most topics that a set of written topics ([Touched]) lists. The proxy keeps such a set for each client connection, so
+// the limit bounds the proxy's memory. It also keeps the list small enough for a ledger entry, and for a request to the other cluster's
+// Lockstep.
 const maxTouched = 2048
 
 // Add adds one topic.
@@ -61,8 +63,9 @@ func (t Touched) Note(mirror, instance string) *Note {
 	return touchedNote.With(url.PathEscape(instance)).New(mirror, t)
 }
 
-// Touched returns the changed topics that an instance has reported for the FENCED state with the sequence number seq. If the ledger has no
-// such report, the result has All set.
+// Touched returns the topics that an instance's clients have written between a switch's states ARMED and FENCED. seq is the sequence number
+// of that FENCED state. If the instance has stored no report for seq, the result has All set, which means that any topic may have been
+// written.
 func (v *View) Touched(mirror, instance string, seq int64) Touched {
 	t, err := touchedNote.With(url.PathEscape(instance)).Value(v, mirror)
 	t.All = t.All || err != nil || t.Seq != seq

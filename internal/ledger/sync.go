@@ -40,11 +40,11 @@ func (c SyncedView) View() *View { return c.view }
 // takes no lock, so an event loop can call it.
 func (v *View) SyncedSince(t time.Time) (SyncedView, bool) {
 	freshAt := v.freshAt.Load()   // when the fetches last reached the end of every ledger partition
-	syncedAt := v.syncedAt.Load() // when Sync last requested end offsets that have since been reached
+	syncedAt := v.syncedAt.Load() // the time of Sync's last successful request for the ledger's end offsets
 	switch {
 	case freshAt == nil:
-		// The copy of the ledger can't be relied on. A partition of the ledger topic is still being read from its start, or the topic may
-		// not be the valid ledger.
+		// The copy of the ledger can't be relied on. A partition of the ledger topic may still be loading. Or the topic may have been
+		// replaced, or be empty because the ledger was lost, or be one of two ledgers on the cluster.
 	case freshAt.After(t):
 		return SyncedView{v}, true // Fetches that were sent after t have reached the ledger's end.
 	case syncedAt != nil && syncedAt.After(t):
@@ -97,7 +97,8 @@ func (r *reader) serveSyncs(ctx context.Context) {
 		if !ctxsync.Wait(ctx, v.syncWanted) {
 			return
 		}
-		// The request's time must be later than the times that the callers of Sync passed, even if the clock is coarse.
+		// A Sync is complete only if the end offsets were requested strictly after its argument t. Sleep briefly, so that requestedAt is
+		// later than t even if the clock is coarse.
 		backoff.Sleep(ctx, time.Millisecond)
 		requestedAt := time.Now()
 		if !v.Ready() || r.reachEnds(ctx) != nil {

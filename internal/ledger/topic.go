@@ -146,7 +146,8 @@ func DescribeTopic(ctx context.Context, adm *kadm.Client, name string, rf int) T
 // FindTopic returns the destination's ledger topic, or the topic that [EnsureTopic] would create. A topic that would be created has the
 // name [FormerTopic] if the user is authorised only for that name. The result has a Name even after an error.
 func FindTopic(ctx context.Context, adm *kadm.Client, rf int) (TopicInfo, error) {
-	// Check the former name first, because a move of the ledger to the new name deletes the former topic as its last step.
+	// `lockstep ledger move` copies the ledger to the topic with the new name, and deletes the topic with the former name last. So check
+	// the former name first. In the opposite order, a move between the two checks could make both topics appear to be missing.
 	former := DescribeTopic(ctx, adm, FormerTopic, rf)
 	own := DescribeTopic(ctx, adm, Topic, rf)
 	f := former.status()

@@ -36,12 +36,14 @@ func (*LostError) text() problem.Text {
 // releases refuse the partition too.
 const lostPrefix = `{"v":4,"lost":`
 
-// Entry returns the entry that marks a partition as lost.
+// Entry returns a ledger entry that says that a mirrored partition's state was lost together with an earlier ledger. The entry takes the
+// place of that state.
 func (e *LostError) Entry(topic string, partition int32) Entry {
 	return Entry{PartitionKey(topic, partition), fmt.Appendf(nil, `%s{"topicId":"%s"}}`, lostPrefix, e.TopicID)}
 }
 
-// decodeLost returns nil unless value marks a partition as lost.
+// decodeLost decodes a ledger value that says that a mirrored partition's state was lost together with an earlier ledger. It returns nil
+// for any other value.
 func decodeLost(value []byte) *LostError {
 	var j struct{ Lost *LostError }
 	if bytes.HasPrefix(value, []byte(lostPrefix)) && json.Unmarshal(value, &j) == nil {
@@ -59,7 +61,7 @@ func (p *Partition) Lost() *LostError {
 	return e
 }
 
-// Lost reports whether a partition of the topic is marked as lost.
+// Lost reports whether the state of any of the topic's partitions was lost together with an earlier ledger.
 func (v *View) Lost(topic string) (lost bool) {
 	v.EachOf(topic, func(p *Partition) { lost = lost || p.Lost() != nil })
 	return lost
@@ -86,8 +88,8 @@ func (v *View) TopicID() ID { return *cmp.Or(v.topicID.Load(), &ID{}) }
 // report that no topics exist.
 var errGone = fmt.Errorf("the ledger's topic was deleted: %w", kerr.UnknownTopicOrPartition)
 
-// observeTopic uses the topic id from a Metadata response to decide whether the ledger topic is gone. id is nil if the topic is missing. id
-// is also nil, with replaced set, if the cluster's ledger now has the other of its two possible names.
+// observeTopic decides from a Metadata response whether the ledger topic that the View reads is gone. id is that topic's id in the
+// response, or nil if the topic is missing. If the ledger has moved to a topic with another name, id is nil and replaced is true.
 func (v *View) observeTopic(id *ID, replaced bool) {
 	if v.opts.Guard == nil {
 		return
@@ -172,8 +174,10 @@ func (v *View) Entries() ([]Entry, error) {
 	return out, nil
 }
 
-// shouldExport reports whether a note belongs in an export of the ledger. It is false for the acknowledgements of switches. It is also
-// false for proposed switch states that have not won, because an export doesn't keep the order of the proposals.
+// shouldExport reports whether a note belongs in an export of the ledger. Instances' confirmations of a switch's state are left out.
+//
+// Of the proposals for a switch's state, only the one that is in effect is exported. Among competing proposals the first in the ledger
+// counts, and an export doesn't keep that order.
 func (s *switchCache) shouldExport(k noteKey, n *Note) bool {
 	if _, proposal := s.proposals[k]; proposal {
 		st, err := switchNote.Read(n)
@@ -207,7 +211,8 @@ func (w *Writer) PutEntries(ctx context.Context, entries ...Entry) error {
 	return w.view.WaitForAll(ctx, ends)
 }
 
-// PutOwned writes raw entries, in order, in transactions of ledger partition n. The caller must have acquired n with [Writer.Acquire].
+// PutOwned writes already encoded entries to ledger partition n, in order, in one or more transactions. The caller must have become that
+// partition's writer with [Writer.Acquire].
 func (w *Writer) PutOwned(ctx context.Context, n int32, entries []Entry) error {
 	var some []entry
 	size := 0

@@ -14,11 +14,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// A cluster's ledger has one of two names. The topics that exist on the cluster determine which name is in use.
+// A cluster's ledger has one of two names: the current name, or the former name that earlier releases used. The topics that exist on the
+// cluster determine which name is in use.
 //
-// Earlier releases know only the former name. If no topic has that name, they create an empty ledger and treat it as valid, or they assume
-// that the cluster has no mirrors. So moving the ledger leaves an empty topic with one partition under the former name, which earlier
-// releases refuse. A new installation has no earlier release to guard against, and leaves the former name free for Kafka.
+// If no topic has the former name, earlier releases create an empty ledger and treat it as valid, or assume that the cluster has no
+// mirrors. So moving the ledger to the current name leaves an empty placeholder topic under the former name. The placeholder has one
+// partition instead of 50, so earlier releases refuse it. A new installation needs no placeholder, and creates none because KIP-1279 uses
+// the former name.
 const (
 	// Topic is the name of a new ledger. [View.Name] returns the name in use.
 	Topic = "__lockstep_ledger"
@@ -37,7 +39,8 @@ func IsLedgerTopic(topic string) bool {
 	return topic == Topic || topic == FormerTopic || topic == FailoversTopic
 }
 
-// These are the Kind and the Cause of the [TopicError] that occurs temporarily while the ledger is moved to its new name.
+// These constants are the Kind and the Cause of the [TopicError] for a cluster that has two ledgers. That is so for a short time while the
+// ledger is moved from [FormerTopic] to [Topic].
 const kindTwoLedgers, twoLedgers = "two_ledgers", "both " + FormerTopic + " and " + Topic + " hold a ledger, so neither is believed"
 
 // IsTwoLedgers reports whether err says that the topics with the current and the former name both contain a ledger.
@@ -88,8 +91,8 @@ func chooseName(ctx context.Context, adm *kadm.Client, former, own topicStatus) 
 			return "", s.err
 		}
 	}
-	// A topic with the former name counts as the ledger even with a wrong number of partitions, and is then refused later. The exception is
-	// a topic with one partition, which is the placeholder that a move of the ledger leaves behind.
+	// Earlier releases kept the ledger in FormerTopic. If that topic has one partition, it is only the placeholder that `lockstep ledger
+	// move` leaves behind. With any other number, the topic is taken for the ledger. A later check reports a wrong number.
 	formerly := former.err == nil && !former.internal && former.partitions != 1
 	switch {
 	case formerly && own.err == nil && former.partitions == Partitions:
@@ -108,7 +111,7 @@ func chooseName(ctx context.Context, adm *kadm.Client, former, own topicStatus) 
 	case former.denied():
 		return "", fmt.Errorf("topic %s: %w", FormerTopic, former.err)
 	}
-	// The cluster has no ledger. This is also the result if no topic has the former name, and the user is authorised only for that name.
+	// The cluster has no ledger. This includes the case that Lockstep's user may describe only FormerTopic, and that topic doesn't exist.
 	return "", nil
 }
 
@@ -164,16 +167,16 @@ func (v *View) checkUsable() error {
 	return nil
 }
 
-// errTwoLedgers means that the topics with the current and the former name both contain a ledger, as happens while the ledger is moved. The
-// error is retriable, because the move can be aborted.
+// errTwoLedgers means that both [Topic] and [FormerTopic] contain a ledger, as happens while the ledger is moved from one to the other. The
+// error is retriable, because the move can be aborted, and the topic that was being read is then the ledger again.
 var errTwoLedgers = fmt.Errorf("%s: %w", twoLedgers, kerr.LeaderNotAvailable)
 
 // lookupsAfterDenial is how many Metadata requests omit a topic name after the user was not authorised to describe it. Brokers log each
 // denial.
 const lookupsAfterDenial = 7
 
-// lookUpTopic returns the metadata of the ledger topic that this instance reads. It normally requests both names that a ledger can have, to
-// find out whether that topic is still the cluster's ledger.
+// lookUpTopic returns the metadata of the ledger topic that this instance reads. A ledger can be moved from [FormerTopic] to [Topic]. To
+// notice such a move, lookUpTopic normally requests the metadata of both topics.
 func (r *reader) lookUpTopic(ctx context.Context) (*kadm.TopicDetail, error) {
 	v := r.v
 	names := Names()

@@ -32,9 +32,11 @@ type ViewOptions struct {
 	// FetchWait is how long a broker may delay a Fetch response when nothing is new, 500 ms by default. The copy of an idle ledger is
 	// confirmed as up to date at this interval, so FetchWait must be well below Lease.
 	FetchWait time.Duration
-	// Guard is set if clients are served from the View. It runs in its own goroutine, and checks that an empty ledger is not the
-	// replacement of a lost ledger. The View becomes ready only after Guard has called its argument vouch. If the ledger topic is deleted
-	// and created again, a View with a Guard never reads the new topic ([View.Gone]).
+	// Guard is a function that checks that an empty ledger is not the replacement of a lost ledger. It is set if clients are served from
+	// the View. Guard runs in its own goroutine, and calls markChecked when the check has passed. The View becomes ready only after that
+	// call.
+	//
+	// If the ledger topic is deleted and created again, a View with a Guard never reads the new topic ([View.Gone]).
 	Guard func(ctx context.Context, markChecked func())
 }
 
@@ -57,7 +59,7 @@ type View struct {
 	syncWanted chan struct{} // signalled while a Sync is waiting
 	ready      chan struct{} // closed after the first full read
 	gone       atomic.Bool
-	twoLedgers atomic.Bool // set while the topics with the current and the former name both contain a ledger
+	twoLedgers atomic.Bool // set while both Topic and FormerTopic, the ledger's name in earlier releases, contain a ledger
 	name       string      // the ledger topic's name; set once, before located is closed
 	located    chan struct{}
 	reading    transit.Meter // measures the progress of the fetches
@@ -78,7 +80,8 @@ type View struct {
 	feeds          map[*ChangeFeed]bool
 	switches       switchCache
 	trusted        bool
-	// topicID is the ledger topic's id, if the View has a Guard. It is nil before the first Metadata response.
+	// topicID is the ledger topic's id. It is nil before the first Metadata response. It is set only in a View from which clients are
+	// served ([ViewOptions.Guard]).
 	topicID atomic.Pointer[ID]
 }
 
@@ -187,8 +190,9 @@ func (v *View) Fresh() bool {
 // this instance has stored in its ledger entry as [Instance.ServesUntil].
 func (v *View) ServeUntil(t time.Time) { v.serveUntil.Store(&t) }
 
-// FreshAt returns when this instance last reached the ledger's end, or zero if it never has. [ViewOptions.Lease] counts from that time. Use
-// FreshAt only for messages to people. To wait for the ledger, use [View.Sync].
+// FreshAt returns when this instance last reached the ledger's end, or zero if it never has. The copy of the ledger counts as up to date
+// for [ViewOptions.Lease] after that time. FreshAt is meant for messages to people. Code that needs an up-to-date copy calls [View.Sync]
+// instead.
 func (v *View) FreshAt() time.Time {
 	if at := v.freshAt.Load(); at != nil {
 		return *at
@@ -196,8 +200,8 @@ func (v *View) FreshAt() time.Time {
 	return time.Time{}
 }
 
-// SilentAt returns the latest time at which the ledger had gone unread for longer than [timing.LedgerSilentAfter], or zero if that never
-// happened. While such an interruption lasts, SilentAt returns the current time.
+// SilentAt returns when the latest long interruption in reading the ledger ended, or zero if there was none. An interruption is long if it
+// exceeds [timing.LedgerSilentAfter]. While such an interruption lasts, SilentAt returns the current time.
 func (v *View) SilentAt() time.Time {
 	if at := v.freshAt.Load(); at != nil && time.Since(*at) > timing.LedgerSilentAfter {
 		return time.Now()
@@ -416,7 +420,8 @@ func (v *View) apply(changes []decodedEntry) {
 			newSlots = append(newSlots, sl)
 		}
 		if c.err != nil && !errors.As(c.err, new(*LostError)) {
-			// A lost state is not logged here, because the code that detects the loss logs the affected topics once.
+			// A LostError means that the partition's state was lost together with an earlier ledger. It is not logged here, because the
+			// code that detects that loss already logs the affected topics.
 			v.log.Error("ledger entry can't be read", "topic", c.key.Topic, "partition", c.key.Partition, "offset", c.offset, "err", c.err)
 		}
 		switch val := c.val.(type) {
@@ -474,7 +479,9 @@ func (v *View) publish(add []*partitionSlot, touched map[*partitionSlot]bool) {
 
 func topicID(p *Partition) ID {
 	if lost := p.Lost(); lost != nil {
-		return lost.TopicID // A lost partition still needs its topic id, because a Fetch may identify the topic only by that id.
+		// The partition's state was lost together with an earlier ledger. Its topic id is still needed, because a Fetch may identify the
+		// topic only by that id.
+		return lost.TopicID
 	}
 	if p == nil || p.Record == nil {
 		return ID{}
@@ -502,13 +509,15 @@ func (v *View) updateFreshness() {
 		v.freshAt.Store(nil)
 		return
 	case v.checkUsable() != nil:
-		// The ledger's topic is gone, or the topics with the current and the former name both contain a ledger, so neither can be trusted.
+		// The ledger's topic is gone, or the cluster has two ledger topics, as it does while the ledger is renamed. The copy can't be
+		// trusted in either case.
 		v.freshAt.Store(nil)
 		return
 	}
 
 	if was := v.freshAt.Load(); was != nil && oldest.Sub(*was) > timing.LedgerSilentAfter {
-		// Store resumedAt before freshAt. Otherwise SilentAt could miss both the interruption and its end.
+		// Reading has resumed after a long interruption, which [View.SilentAt] must report. Store resumedAt before freshAt. Otherwise a
+		// concurrent SilentAt could see a recent freshAt with the old resumedAt, and miss the interruption.
 		v.resumedAt.Store(new(time.Now()))
 	}
 	v.freshAt.Store(&oldest)

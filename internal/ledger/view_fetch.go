@@ -75,7 +75,8 @@ func (v *View) Run(ctx context.Context) error {
 		r.wg.Go(func() { guard(ctx, v.markTrusted) })
 	}
 	for {
-		// Look up the leaders even without an error, because a replaced leader may keep responding with a stale end offset.
+		// A failed fetch triggers a look-up of the leaders. Look them up regularly too, because a replaced leader may keep responding
+		// without an error, but with a stale end offset.
 		wait := v.opts.Lease / 4
 		var leaders [Partitions]int32
 		t, err := r.lookUpTopic(ctx)
@@ -113,12 +114,16 @@ func (v *View) Run(ctx context.Context) error {
 // reader is the consumer that fetches the ledger topic into an instance's in-memory copy, with one goroutine for each leading broker. It
 // exists for the duration of one [View.Run].
 type reader struct {
-	v                *View
-	cl               *kgo.Client
-	decomp           kgo.Decompressor
-	refresh          chan struct{} // signals that the leaders must be looked up again
-	shortLookupsLeft int           // how many more Metadata requests omit the ledger's other name
-	topicID          ID            // topicID is the ledger topic's id as it was first seen. A View with a Guard uses View.topicID instead.
+	v       *View
+	cl      *kgo.Client
+	decomp  kgo.Decompressor
+	refresh chan struct{} // signals that the leaders must be looked up again
+	// how many more Metadata requests list only the topic being read, to avoid repeating an authorisation failure for the ledger's other
+	// possible name
+	shortLookupsLeft int
+	// topicID is the ledger topic's id as it was first seen. A View from which clients are served ([ViewOptions.Guard]) uses View.topicID
+	// instead.
+	topicID ID
 
 	wg      sync.WaitGroup
 	running map[int32]bool // the brokers that have a fetching goroutine; guarded by View.mu
@@ -174,7 +179,8 @@ func (r *reader) fetchFrom(ctx context.Context, broker int32) {
 	failed, logged := 0, false // failures in a row, and whether they were logged
 	quota := fetchSizer{maxBytes: fetchBytes}
 	pause := firstPause
-	// Fetches don't wait for new records as long as the first read makes progress.
+	// While the ledger is being loaded and each fetch makes progress, fetches ask the broker to respond at once rather than wait for new
+	// records.
 	noWait := true
 	for {
 		req, n := r.buildFetch(broker, noWait)
@@ -287,7 +293,8 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	for _, p := range req.Topics[0].Partitions {
 		requested[p.Partition] = p.FetchOffset
 	}
-	// The copy counts as up to date only as of the time before the request, because the data in the response may be that old.
+	// The broker may build its response as soon as the request is sent. So the response shows only that this instance's copy of the ledger
+	// was up to date at the time of sending.
 	sent := time.Now()
 	// If the broker hangs, the request times out well before the copy of the ledger counts as outdated (Lease).
 	ctx, cancel := transit.WithTimeoutCause(transit.Observe(ctx, r.v.reading.Moved),
@@ -346,7 +353,9 @@ type fetchedRange struct {
 	from, next, stable int64
 	epoch              int32 // the leader epoch of the last batch, or -1
 	changes            []decodedEntry
-	foreign            error // the error for the last record in the range that Lockstep did not write
+	// foreign is set if the response contained a record whose key Lockstep would never write to this partition. It is the error for the
+	// last such record.
+	foreign error
 }
 
 // decode decodes one partition of the response to a Fetch at offset off. It returns nil if the fetch must be repeated.
@@ -465,9 +474,9 @@ func (v *View) finishLoading(p int32) {
 	v.apply(changes)
 }
 
-// reconcileReload handles the entries that were not found when ledger partition p was read again after losing records. It marks a missing
-// [PartitionState] as lost, and drops other missing entries. A PartitionState that reappears with the same StateEpoch is treated as
-// unchanged. The caller holds v.mu.
+// reconcileReload updates the in-memory copy after ledger partition p has lost records and was read again from its start. found holds the
+// entries that the partition still has. A [PartitionState] that is now missing is replaced with [ErrLost], and other missing entries are
+// dropped. A PartitionState that still has its previous version number (StateEpoch) is treated as unchanged. The caller holds v.mu.
 func (v *View) reconcileReload(p int32, found map[string]decodedEntry) {
 	touched := map[*partitionSlot]bool{}
 	v.index.each(func(sl *partitionSlot) {

@@ -17,8 +17,8 @@ type fetchSizer struct {
 
 const minFetchBytes = 1 << 10
 
-// onThrottled lowers the size limit after a throttled response. It returns the time from the first of the consecutive throttled responses
-// to the end of this wait.
+// onThrottled lowers the size limit of the next Fetch after a throttled response. wait is that response's throttle time. onThrottled
+// returns how long the fetches will have been throttled without a break when the wait is over.
 func (t *fetchSizer) onThrottled(wait time.Duration) time.Duration {
 	if t.since.IsZero() {
 		t.since = time.Now()

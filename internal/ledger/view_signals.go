@@ -25,8 +25,9 @@ func (v *View) MarkAwaited(p *Partition) {
 	}
 }
 
-// NextAwaited waits for partitions that were passed to [View.MarkAwaited] and still need their failover, and returns each of them once. It
-// is meant for a single caller. It returns nil when ctx has ended.
+// NextAwaited blocks until a client is waiting for the failover of some partition ([View.MarkAwaited]). It returns the partitions that
+// clients are waiting for and that are not failed over yet, each of them once. It is meant for a single caller, and returns nil when ctx
+// has ended.
 func (v *View) NextAwaited(ctx context.Context) (parts []*Partition) {
 	for len(parts) == 0 && ctxsync.Wait(ctx, v.index.awaitedWake) {
 		for key := range v.index.awaited.Range {
@@ -52,8 +53,8 @@ type subjectNotes struct {
 	n int // the number of notes; guarded by View.mu
 }
 
-// indexBySubject adds a note to the notes of its subject, or removes it if n is nil. A note with a subject such as a.b is also listed under
-// a.*. The caller holds v.mu.
+// indexBySubject adds a ledger note to the index of notes by kind (subject), or removes it if n is nil. A note of a kind such as a.b is
+// also listed under a.*. The caller holds v.mu.
 func (v *View) indexBySubject(k noteKey, n *Note) {
 	if family, part, ok := strings.Cut(k.subject, "."); ok && part != "*" {
 		v.indexBySubject(noteKey{family + ".*", part + "/" + k.id}, n)

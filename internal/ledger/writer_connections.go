@@ -53,9 +53,10 @@ type brokerPool struct {
 	free       chan struct{} // has a token for each idle connection
 	loginSlots chan struct{} // has a token for each new connection that is logging in
 
-	// connPools.mu guards these fields. The client that was released last is reused first, for two reasons. A retry then uses the client
-	// that has just failed, which has replaced its broken connection by now. And surplus clients stay idle, so they close their
-	// connections.
+	// Each Kafka client in these lists stands for one connection. connPools.mu guards both lists.
+	//
+	// The client that was released last is reused first, for two reasons. First, a retry gets the client whose request has just failed, and
+	// that client has replaced its broken connection by now. Second, surplus clients stay idle, and so close their connections.
 	all, idle []*kgo.Client
 }
 

@@ -12,9 +12,10 @@ import (
 )
 
 // Writes that arrive while their ledger partition has a transaction in progress share the next transaction (group commit). A transaction
-// costs four round trips and three flushes, regardless of its size. When a transaction begins, each write is checked against the instance's
-// copy of the ledger. The producer's lock is held until the transaction has been read back into that copy. All writes in a transaction
-// share its outcome.
+// costs four round trips and three flushes, regardless of its size. All writes in a transaction share its outcome.
+//
+// When a transaction begins, a write is refused if it was derived from an outdated partition state. That check uses the instance's copy of
+// the ledger. So the next transaction on the same ledger partition waits until this one has been read back into that copy.
 
 // maxTxnBytes limits the size of a transaction, so that it fits into one batch under Kafka's default max.message.bytes. A larger write gets
 // a transaction of its own.
@@ -64,8 +65,8 @@ func (c *commitQueue) next() (group []*pendingWrite) {
 	return group
 }
 
-// takeJoining removes and returns the queued writes that can still join a transaction. in holds the writes that the transaction already
-// has.
+// takeJoining removes and returns the queued writes that can be added to an open transaction. Its argument lists the writes that the
+// transaction already has. A write can be added if it fits within maxTxnBytes, and shares no key with an earlier write.
 func (c *commitQueue) takeJoining(in []*pendingWrite) []*pendingWrite {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -51,8 +51,9 @@ func (w *Writer) writeAllWithoutTxn(ctx context.Context, by *entriesByPartition)
 	return ends, errors.Join(errs[:]...)
 }
 
-// groupByLeader groups the ledger partitions that have entries, with one group for each Produce request. A partition gets a group of its
-// own if its leader is unknown, or if its entries need more than one batch.
+// groupByLeader decides which ledger partitions can be written with one Produce request, because they have the same leader. It returns one
+// group for each request, and omits partitions with nothing to write. A partition gets a request of its own if its leader is unknown, or if
+// its entries need more than one batch.
 func (w *Writer) groupByLeader(by *entriesByPartition) (groups [][]int32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

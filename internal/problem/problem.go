@@ -32,8 +32,9 @@ type Problem struct {
 	Command Command  `json:"command,omitempty"` // carries out the remedy, or shows details
 	Count   int      `json:"count,omitempty"`
 	Where   []string `json:"where,omitempty"` // the first few of the affected partitions or topics
-	// Unknown is set in a warning about a condition that Lockstep could not check, and that could stop clients. The value is a few words
-	// that complete the sentence "it is not known". Even a result that says "ready" shows these words in its first line.
+	// Unknown says in a few words what Lockstep could not check, if the unchecked condition could keep clients from working. Only warnings
+	// have this field. The words are printed after "it is not known". They appear in the first line of the output, even if that line says
+	// "ready".
 	Unknown string `json:"-"`
 	// Named lists the commands that appear in the problem's sentences. The list is not stored in the ledger. Responses of the admin API
 	// have it under "commands".
@@ -50,8 +51,8 @@ func (p *Problem) Suggested() Commands {
 	return all
 }
 
-// ToDo returns the remedy and its command, worded as the end of a sentence. The result's list of commands also has the commands in p.Cause,
-// because callers always print the cause before the remedy.
+// ToDo returns p.Remedy and p.Command as a phrase that can end a sentence. Callers print p.Cause before the phrase, and p.Cause may suggest
+// command lines too. So the Commands field of the returned Text lists every command line of the problem, and not only those in the phrase.
 func (p *Problem) ToDo() Text {
 	s := strings.TrimRight(p.Remedy, ".:")
 	if s != "" && s != p.Remedy {

@@ -17,8 +17,9 @@ type Text struct {
 // add flags.
 func (t Text) String() string { return t.Words }
 
-// Say formats a sentence. A [Command] argument is printed between backticks. The result lists the commands of every argument that is a
-// Command, a [Text] or an error.
+// Say formats a message for an operator, as [fmt.Sprintf] does. An argument of the type [Command] is a suggested command line. Say prints
+// it between backticks, and adds it to the result's Commands field. If an argument is a [Text] or an error from [Errorf], the command lines
+// that it suggests are added to that field too.
 func Say(format string, args ...any) Text {
 	var t Text
 	t.Words = t.Commands.Sprintf(format, args...)
@@ -30,7 +31,7 @@ func Say(format string, args ...any) Text {
 type Sentence interface{ string | Text }
 
 // Commands is a list, without duplicates, of the command lines that some messages suggest to an operator. The list is passed along with the
-// messages, so that the commands can be adapted to the reader without parsing the text.
+// messages. So the code that prints a message can add flags to these command lines without parsing the text.
 type Commands []Command
 
 // Add adds commands, and skips those that are nil.
@@ -44,7 +45,7 @@ func (cs *Commands) Add(more ...Command) {
 	}
 }
 
-// Keep adds the commands of a text, and returns its words.
+// Keep adds to cs the command lines that the message t suggests, and returns the message as a plain string.
 func (cs *Commands) Keep(t Text) string {
 	cs.Add(t.Commands...)
 	return t.Words
@@ -58,7 +59,9 @@ func (cs *Commands) Sprintf(format string, args ...any) string {
 	return fmt.Sprintf(format, cs.collectArgs(args)...)
 }
 
-// collectArgs adds the commands in args to cs, and returns the arguments to pass to package fmt.
+// collectArgs prepares the arguments of a formatted message for package fmt. An argument may be a command line to suggest to the operator,
+// or a [Text] or an error that suggests command lines. collectArgs adds all these command lines to cs. It returns a copy of args in which
+// each [Command] is replaced by its text between backticks.
 func (cs *Commands) collectArgs(args []any) []any {
 	args = slices.Clone(args)
 	for i, arg := range args {

@@ -42,8 +42,8 @@ func (w Wording) rewordPart(part string) string {
 	return w.Prose(part)
 }
 
-// Commands applies w to each command. When w rewrites a sentence, the sentence's list of commands must be rewritten too, so that the two
-// still match.
+// Commands rewrites each command line with the function w.Command, for example to add flags. Use it for the list of command lines that a
+// message suggests, whenever the message's text is rewritten. Otherwise the list would no longer match the text.
 func (w Wording) Commands(commands Commands) (worded Commands) {
 	for _, c := range commands {
 		worded.Add(w.Command(c))
@@ -51,7 +51,8 @@ func (w Wording) Commands(commands Commands) (worded Commands) {
 	return worded
 }
 
-// Apply applies w to a sentence and to its list of commands, so that another Wording can be applied to the result.
+// Apply rewrites a message: both its text and the list of command lines that the text suggests. The list then still matches the text, so a
+// second rewrite can find the command lines again.
 func (w Wording) Apply(t Text) Text {
 	return Text{w.Text(t.Words, t.Commands...), w.Commands(t.Commands)}
 }

@@ -18,8 +18,8 @@ type FailoverState struct {
 	At      time.Time  `json:"at"`
 	Cluster ClusterTag `json:"home"`
 	Lineage string     `json:"lineage"`
-	// Generation is the latest number that the partition had given to a span (range of the log) at the failover. The ids of moved producers
-	// are derived from it.
+	// Generation is the number of the newest section (span) of the partition's log at the failover. It goes into the producer ids that the
+	// proxy gives to producers from the other cluster, so that each failover yields ids that the broker has never seen.
 	Generation int16 `json:"generation"`
 	End        int64 `json:"end"` // the first source offset that was not mirrored
 	// Returned lists, in sorted order, the ids of the producers that got their id from this cluster and later wrote to the source. This
@@ -40,8 +40,11 @@ func (s Set) Validate() error {
 	return nil
 }
 
-// IDFor returns the producer id under which a non-transactional producer writes to the partition after the failover. A producer that has
-// moved from the other cluster gets an id that the broker has never seen. A broker accepts any first sequence number from such an id.
+// IDFor returns the producer id under which a non-transactional producer writes to the partition after the failover. A producer that got
+// its id from this cluster keeps that id, unless it has since written to the partition on the other cluster.
+//
+// Any other producer continues with sequence numbers that the broker doesn't expect. It gets an id that the broker has never seen, because
+// a broker accepts any first sequence number from a new id.
 func (s *FailoverState) IDFor(id int64) int64 {
 	if _, returned := slices.BinarySearch(s.Returned, id); s.Cluster.issued(id) && !returned {
 		return id
@@ -49,16 +52,19 @@ func (s *FailoverState) IDFor(id int64) int64 {
 	return s.MovedID(id)
 }
 
-// MovedID is used instead of IDFor after a switch, when every producer is known to come from the other cluster. It always returns a
-// producer id that the broker has never seen. IDFor would leave some ids unchanged, because Returned lists only the producers that wrote to
-// this partition on the other cluster.
+// MovedID returns the producer id under which a non-transactional producer writes to the partition after a switch. The broker has never
+// seen this id, and so accepts any first sequence number.
+//
+// After a switch, every producer is known to come from the other cluster, so every producer gets a new id. [FailoverState.IDFor] has to
+// guess instead, and recognises a returning producer only if it wrote to this partition on the other cluster.
 func (s *FailoverState) MovedID(id int64) int64 { return movedID(id, s.Generation) }
 
-// MirroredOffset returns the offset of a client's batch if the source has already written the batch and the batch was mirrored (W3).
+// MirroredOffset recognises a client's retry of a batch that the source had written and the mirror had copied before the failover (W3). It
+// returns the offset of that batch.
 //
-// Besides the fields that a broker compares, the batch's timestamp must match. The reason is that a FailoverState, unlike a broker's
-// producer state, is never updated. Without the timestamp, a new batch could be dropped as a duplicate. That could happen after the
-// sequence number has wrapped around, or if another cluster's producer has the same id.
+// A broker recognises a retry by the producer id, epoch and sequence numbers. MirroredOffset also compares the timestamp, because its list
+// of batches dates from the failover and is never updated. Otherwise a new batch could be dropped as a duplicate, after the sequence number
+// has wrapped around or if another cluster's producer has the same id.
 func (s *FailoverState) MirroredOffset(b protocol.Batch) (offset int64, ok bool) {
 	p := s.Producers[clientID(b.ProducerID())]
 	switch {

@@ -6,11 +6,11 @@ import (
 )
 
 // FlinkID is a transactional id in the format of Flink's Kafka sink, PREFIX-SUBTASK-NUMBER (TransactionalIdFactory), parsed into its parts.
-// Such a sink needs special treatment in a switch, because it can't repeat a transaction. It uses one id for each transaction, and commits
-// the transactions of all subtasks when a Flink checkpoint is complete.
+// Such a sink uses one id for each transaction, and commits the transactions of all subtasks when a Flink checkpoint is complete. It needs
+// special treatment in a switch, because it can't write the records of an aborted transaction again.
 //
-// A producer that is not Flink's may have an id of this format too. So Lockstep may rely on the format only to let a transaction begin, or
-// to make the refusal of a request final.
+// A producer that is not Flink's may have an id of this format too. So Lockstep uses the format for only two decisions: to exempt a new
+// transaction from the wait before a switch, and to refuse a request with an error that the client doesn't retry.
 type FlinkID struct {
 	Prefix  string
 	Subtask uint64
@@ -33,21 +33,26 @@ func ParseFlinkID(id string) (s FlinkID, ok bool) {
 	return s, true
 }
 
-// Dependency says whether an open transaction of a Flink job can end only after a certain new transaction has begun. Before a switch,
-// fronts make new transactions wait while the open ones end. A new transaction on which an open one depends must be exempt from that wait.
+// Dependency says whether a Flink job's open transactions depend on a new transaction that the job wants to begin. They can, because Flink
+// commits only when all its parallel subtasks have written their records for a checkpoint.
+//
+// Before a switch, fronts make new transactions wait until the open ones have ended. If the open transactions depend on a new one, the new
+// one must be exempt from that wait.
 type Dependency uint8
 
-// These values say whether an open transaction needs the new transaction.
+// These values say whether a Flink job must be allowed to begin a new transaction before it can commit its open transactions.
 const (
 	Unneeded Dependency = iota
-	// Likely means that an open transaction probably needs the new transaction. If repeated checks keep giving this result, the need is
-	// certain, because all subtasks commit at almost the same time.
+	// Likely means that a Flink job probably can't commit its open transactions until the new transaction has begun. Flink commits the
+	// transactions of all its parallel subtasks at almost the same time. So if they are merely about to be committed, this result soon goes
+	// away. If repeated checks keep giving it, the dependency is certain.
 	Likely
 	Needed
 )
 
-// NeededBy reports whether one of the open transactions can end only after the transaction with id s has begun (W18). An idle subtask may
-// get its first record at any time, and no Flink checkpoint completes before that record is written. epoch is the producer epoch of s.
+// NeededBy reports whether a Flink job must begin a transaction with the transactional id s before its open transactions can end (W18).
+// That can happen when an idle subtask of the job gets its first record: Flink completes no checkpoint, and so commits nothing, until that
+// record is written. open lists the transactional ids of the open transactions, and epoch is the producer epoch of s.
 func (s FlinkID) NeededBy(open []string, epoch int16) Dependency {
 	var sibling, own bool
 	for _, id := range open {
@@ -56,8 +61,9 @@ func (s FlinkID) NeededBy(open []string, epoch int16) Dependency {
 			continue
 		}
 
-		// At producer epoch 0, the transactional id is in use for the first time. Its Number is then a Flink checkpoint's number, which all
-		// sinks of a job share. If the switch made a needed transaction wait, the open transaction would never end.
+		// At producer epoch 0, the transactional id s is in use for the first time. s.Number is then the number of a Flink checkpoint,
+		// which all sinks of a job share. So comparing the numbers shows whether the open transaction o can end only after s has begun. In
+		// that case, making s wait for the switch would keep o open for ever.
 		if epoch == 0 {
 			switch {
 			case o.Number == s.Number:

@@ -19,15 +19,15 @@ func (h *Holder) aborted() bool {
 	return h.State == "PrepareAbort" || h.State == "CompleteAbort" || h.State == "PrepareEpochFence"
 }
 
-// fencedByLockstep reports whether Lockstep has called InitProducerId for the transactional id in order to end its transaction, and no
-// producer has done so since.
+// fencedByLockstep reports whether the latest InitProducerId for the transactional id came from Lockstep, and not from a producer. Lockstep
+// sends that request to end an open transaction.
 func (h *Holder) fencedByLockstep() bool { return h.TimeoutMillis == FenceTimeoutMillis }
 
 // hasProducerID reports whether the coordinator has t's producer id for the transactional id, with any epoch.
 func (h *Holder) hasProducerID(t Txn) bool { return h != nil && h.ProducerID == t.ProducerID }
 
-// isCurrent reports whether t's producer is the last producer that the coordinator gave the transactional id to, and so is no zombie. The
-// epochs need not be equal, because the end of a transaction may have raised the epoch without the producer's knowledge.
+// isCurrent reports whether the producer of t still has its transactional id at this coordinator. If so, no newer producer has fenced it.
+// The epochs need not be equal, because the end of a transaction may have raised the epoch without the producer's knowledge.
 func (h *Holder) isCurrent(t Txn) bool {
 	switch {
 	case !h.hasProducerID(t) || h.Epoch < t.Epoch:
@@ -74,7 +74,8 @@ func (o Handover) TreatmentOf(t Txn) Treatment {
 	case o.Remote.isCurrent(t), o.RemoteUnknown && o.Local.hasProducerID(t):
 		return Reinitialise
 	case !o.Local.isCurrent(t):
-		// The producer is not known to be the current holder at either coordinator. If it has a successor, it must stay fenced.
+		// Neither cluster's coordinator is known to have this producer as the current user of the transactional id. If a newer producer has
+		// taken the id, this producer must stay fenced.
 		switch {
 		case o.Local.hasProducerID(t):
 			return Zombie // The new cluster's coordinator has the same producer id, but with an epoch that is not this producer's.
@@ -85,7 +86,9 @@ func (o Handover) TreatmentOf(t Txn) Treatment {
 	case o.Remote != nil && o.Local.StartMillis > 0 && o.Remote.StartMillis > o.Local.StartMillis:
 		return Zombie // The producer was idle while its successor ran transactions on the old cluster.
 	case o.Local.Open(), o.Local.fencedByLockstep(), o.Local.Epoch != t.Epoch:
-		return Reinitialise // The producer got no id on the old cluster, but may have been told that its transaction is aborted.
+		// The producer got its producer id from the new cluster, and no other on the old cluster. But its transaction is still open or its
+		// epoch has been raised, and it may have been told that the transaction is aborted. So it must start afresh.
+		return Reinitialise
 	}
 	return PassThrough
 }
@@ -100,12 +103,13 @@ func (o Handover) UsedSinceSwitch(now *Holder) bool {
 	case was == nil, now.ProducerID != was.ProducerID, now.StartMillis != was.StartMillis:
 		return true
 	}
-	// A changed epoch means a new producer, unless the abort of a transaction that was open at the switch has raised it.
+	// A changed epoch normally means that a new producer has started. The exception is a transaction that was open at the switch and has
+	// been aborted since, because an abort can raise the epoch too.
 	return now.Epoch != was.Epoch && (!was.Open() || !now.aborted())
 }
 
-// holderOf returns the Holder that describes a moved producer: Remote if the producer is the current holder on the old cluster, and
-// otherwise Local.
+// holderOf returns the coordinator's entry for the producer of t. That is the old cluster's entry (Remote) if the producer still has its
+// transactional id there, and otherwise the new cluster's entry (Local).
 func (o Handover) holderOf(t Txn) *Holder {
 	if o.Remote.isCurrent(t) {
 		return o.Remote
@@ -113,7 +117,7 @@ func (o Handover) holderOf(t Txn) *Holder {
 	return o.Local
 }
 
-// Uncommitted reports whether a moved producer's transaction has certainly not been committed.
+// Uncommitted reports whether t, a transaction that its producer began before the switch, has certainly not been committed.
 func (o Handover) Uncommitted(t Txn) bool {
 	h := o.holderOf(t)
 	switch {
@@ -122,7 +126,8 @@ func (o Handover) Uncommitted(t Txn) bool {
 	case !h.committed():
 		return true // According to its coordinator, the producer's latest transaction is open, aborted or not begun.
 	}
-	// With KIP-890 a commit raises the epoch. So if the producer has the holder's epoch, the commit was an earlier transaction's.
+	// The coordinator reports that its latest transaction was committed. With KIP-890, a commit raises the epoch. So if t has the
+	// coordinator's current epoch, t began after that commit, and is not committed itself.
 	return t.OwnEpoch && h.Epoch == t.Epoch
 }
 

@@ -12,21 +12,26 @@ import (
 // MaxAheadProducers limits the number of producers, for one partition, whose batch headers are stored before the batches are mirrored.
 const MaxAheadProducers = 256
 
-// HeaderUpdate lists the headers of the batches that a source partition's non-transactional producers have written from a given offset on.
-// With zero_loss, it is stored before the batches are mirrored, so that retries are recognised even after the mirroring instance has died.
-// It replaces all headers that were known from that offset on.
+// HeaderUpdate lists the headers of the batches that non-transactional producers have written to a source partition, from the offset From
+// on. It replaces all headers that were known from that offset on.
+//
+// With zero_loss, the mirror stores each update in the zero-loss journal before it copies the batches. So after a failover, the proxy can
+// recognise a producer's retry of such a batch, even if the instance that copied the batch has died.
 type HeaderUpdate struct {
 	From      int64 `json:"from"`
 	Producers Set   `json:"producers,omitempty"`
 }
 
-// writeAhead is the part of a [Table] that tracks which batch headers have not been saved durably yet. With zero_loss, the mirror uses it
-// to delay each batch until the batch's header is saved. Each offset in it is stored plus one, so that 0 means none.
+// writeAhead tracks which batch headers of a source partition are not yet stored in the zero-loss journal. The proxy needs these headers
+// after a failover, to recognise producers' retries. So with zero_loss, the mirror copies a batch only after its header is stored.
+//
+// One is added to each offset in this struct, so that 0 means none.
 type writeAhead struct {
 	wake    func() // nil unless headers are saved ahead
 	unsent  int64  // the lowest offset at which the table has changed since the last TakeUnsent
-	sending int64  // the lowest offset of the changes that TakeUnsent has returned and that are not stored yet
-	// waived means that storing has failed, and that batches need not wait until it succeeds again.
+	sending int64  // sending is the offset from which headers are being written to the zero-loss journal right now.
+	// waived means that a write of headers has failed, and that the mirror may copy batches whose headers are not stored. The next
+	// successful write clears it.
 	waived   bool
 	waitFrom atomic.Int64 // the lower of unsent and sending, or 0 if no batch must wait
 }
@@ -58,8 +63,11 @@ func (a *writeAhead) markChanged(from int64) {
 	}
 }
 
-// SaveAhead turns on the saving of batch headers before their batches are mirrored. The table then calls wake whenever TakeUnsent has new
-// headers to return. wake must not block or call the table. A nil wake turns the saving off.
+// SaveAhead makes the mirror copy each batch only after the batch's header is stored in the zero-loss journal. The stored headers let the
+// proxy recognise producers' retries after a failover, even if this instance dies.
+//
+// The table calls wake whenever there are new headers to store, which the caller gets from [Table.TakeUnsent]. wake must not block or call
+// the table. A nil wake turns all of this off.
 func (t *Table) SaveAhead(wake func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -71,13 +79,15 @@ func (t *Table) SaveAhead(wake func()) {
 	}
 }
 
-// MustWait reports whether the batch that ends at the given offset must wait until its header is stored. It takes no lock.
+// MustWait reports whether the mirror must delay copying the batch that ends at the given offset, because the batch's header is not yet
+// stored in the zero-loss journal. The header is needed to recognise a retry of the batch after a failover. MustWait takes no lock.
 func (t *Table) MustWait(end int64) bool {
 	waitFrom := t.ahead.waitFrom.Load()
 	return waitFrom > 0 && waitFrom <= end
 }
 
-// TakeUnsent returns the headers that have changed since the last call, or nil. Their batches must wait until StoreSucceeded is called.
+// TakeUnsent returns the batch headers that the caller must now write to the zero-loss journal, or nil. These are the headers that have
+// changed since the last call. The mirror doesn't copy their batches until the caller has called [Table.StoreSucceeded].
 func (t *Table) TakeUnsent() *HeaderUpdate {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -99,8 +109,8 @@ func (t *Table) TakeUnsent() *HeaderUpdate {
 	return h
 }
 
-// StoreFailed marks headers that could not be stored as unsent again. If waive is set, batches no longer have to wait, until the next call
-// of StoreSucceeded.
+// StoreFailed tells the table that the batch headers in h could not be written to the zero-loss journal. [Table.TakeUnsent] will return
+// them again. If waive is set, the mirror copies batches without waiting for their headers to be stored, until a later write succeeds.
 func (t *Table) StoreFailed(h *HeaderUpdate, waive bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -112,8 +122,8 @@ func (t *Table) StoreFailed(h *HeaderUpdate, waive bool) {
 	t.ahead.publish()
 }
 
-// StoreSucceeded reports that the headers which TakeUnsent has returned are stored, so that their batches need no longer wait. If
-// StoreFailed has waived the waiting, later batches must wait again.
+// StoreSucceeded tells the table that the batch headers from [Table.TakeUnsent] are now in the zero-loss journal, so the mirror may copy
+// their batches. If an earlier failure had let the mirror copy batches whose headers were not stored, that exemption ends.
 func (t *Table) StoreSucceeded() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -122,8 +132,8 @@ func (t *Table) StoreSucceeded() {
 	t.ahead.publish()
 }
 
-// AddEarlier adds the batch headers that other instances saved while they mirrored the partition. It adds only the batches that precede
-// everything the table has observed. It modifies earlier, which the caller must not use again.
+// AddEarlier adds the batch headers that other instances stored while they mirrored the partition. It adds only the batches that come
+// before the first batch that this instance has fetched. The set that is passed in gets modified, so the caller must not use it again.
 func (t *Table) AddEarlier(earlier Set) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -136,7 +146,7 @@ func (t *Table) AddEarlier(earlier Set) {
 	t.set.Add(earlier)
 }
 
-// Apply applies a table's update to s, which is a copy of that table's producers.
+// Apply updates s with the batch headers in h. The batches that s has from the offset h.From on are replaced by those in h.
 func (s Set) Apply(h *HeaderUpdate) {
 	s.truncate(h.From)
 	s.Add(h.Producers)

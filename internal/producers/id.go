@@ -22,18 +22,19 @@ const (
 	rewriteBit    = 1 << 62
 )
 
-// ClusterTag is a number that is derived from a cluster's id, and put into the high bits of the producer ids that the cluster issues. It
-// keeps the producer ids of two clusters from colliding. It is never 0.
+// ClusterTag is a number that is derived from a cluster's id, and is never 0. When one of the cluster's brokers issues a producer id, the
+// proxy puts the tag into the id's high bits before the client gets it. So the producer ids of two clusters don't collide.
 type ClusterTag int64
 
-// TagOf derives a cluster's tag from the cluster's id.
+// TagOf derives from a cluster's id the number that the proxy puts into that cluster's producer ids, to tell them from another cluster's
+// ids.
 func TagOf(cluster string) ClusterTag {
 	return ClusterTag(crc32.ChecksumIEEE([]byte(cluster))%maxClusterTag + 1)
 }
 
-// ShiftID adds to a broker's producer id a number that is derived from the topic id of the cluster's ledger. A cluster that has lost its
-// disks keeps its cluster id and counts producer ids from 0 again, while running producers still use the old ids. But such a cluster has a
-// new ledger topic, so its shifted ids differ from the old ids.
+// ShiftID keeps producer ids unique when a cluster has lost its disks. Such a cluster keeps its cluster id and counts producer ids from 0
+// again, while running producers still use the old ids. But its ledger topic is created anew, with a new topic id. So ShiftID derives a
+// number from that topic id, and adds the number to the producer id that a broker has issued.
 func ShiftID(id int64, ledger [16]byte) int64 {
 	if id>>numberBits != 0 {
 		return id
@@ -41,8 +42,8 @@ func ShiftID(id int64, ledger [16]byte) int64 {
 	return (id + int64(binary.BigEndian.Uint64(ledger[8:]))) & (1<<numberBits - 1) // the last bits of a UUID are random
 }
 
-// TagID adds the tag to a producer id that a broker has issued, and returns the id that the client gets. An id that is too large to take
-// the tag is returned unchanged.
+// TagID returns the producer id that a client gets in place of the id that a broker has issued. It puts h, which identifies the cluster,
+// into the high bits, so that the ids of two clusters don't collide. An id that already uses these bits is returned unchanged.
 func (h ClusterTag) TagID(id int64) int64 {
 	if id>>numberBits != 0 {
 		return id
@@ -63,13 +64,17 @@ func movedID(id int64, generation int16) int64 {
 	return clientID(id) | (int64(uint16(generation))%maxMoveNumber+1)<<clientBits
 }
 
-// RewriteID returns the producer id under which a batch is written again, after the broker has mistaken it for a duplicate of a hidden
-// batch. generation is the number of the partition's newest span (range of the log). The result is the same for each retry, so the broker
-// still recognises retries.
+// RewriteID returns another producer id, under which the proxy writes a client's batch a second time. That is needed when a client retries
+// a batch that Lockstep has hidden: the broker still has the hidden batch, and drops the retry as a duplicate.
+//
+// generation is a counter that rises each time Lockstep truncates the partition, and makes the id a new one. Further retries of the batch
+// get the same id, so the broker still recognises them.
 func RewriteID(id int64, generation int16) int64 { return movedID(id, generation) | rewriteBit }
 
 // SwitchedBackID returns the producer id under which a non-transactional producer writes after it was switched back to a source that has no
-// Lockstep. raise is the number that the proxy adds to that source's leader epochs. That number grows with each switch back.
+// Lockstep. The producer needs a new id, because the source's brokers may still expect its sequence numbers from before it left.
+//
+// raise makes the id differ at each switch back. It is the number that the proxy adds to the source's leader epochs, which grows each time.
 func SwitchedBackID(id int64, raise int32) int64 { return movedID(id, int16(raise%maxMoveNumber)) }
 
 // DisguiseID turns id into a producer id that no coordinator knows. [ReconstructTxn] still treats the result as id.

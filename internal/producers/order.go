@@ -11,12 +11,13 @@ import (
 
 // Clients rely on the broker to refuse a batch that has overtaken an earlier batch. Batches overtake each other when a connection closes or
 // a leader changes, and both happen when a producer moves to the other cluster. But a broker accepts any first sequence number from a
-// producer that it doesn't know (W17). Java then writes the earlier batch out of order. librdkafka reports the earlier batch as written,
-// and never sends it (rd_kafka_dr_implicit_ack in rdkafka_request.c).
+// producer that it doesn't know (W17). The Java client then writes the earlier batch out of order. librdkafka reports the earlier batch as
+// written, and never sends it (rd_kafka_dr_implicit_ack in rdkafka_request.c).
 //
-// The proxy can't refuse a gap in the sequence numbers permanently, because the missing batches may have been lost with the source. So it
-// refuses a batch once, unless the batch is known to be the next in sequence. After a retriable error, clients resend their oldest
-// unacknowledged batch first. So if the same batch arrives again, and no earlier batch has arrived in between, that batch is the oldest.
+// So the proxy must let the producer's oldest unacknowledged batch through first. It can't simply refuse every gap in the sequence numbers,
+// because the missing batches may have been lost with the source. Instead it refuses a batch once, with a retriable error, which makes the
+// client resend its oldest batch first. If the same batch comes back before any batch with a lower sequence number, it is the oldest, and
+// the proxy lets it through. A batch that is known to be the next in sequence passes at once.
 
 const (
 	// maxGuardedProducers limits an OrderGuard's memory. The batches of further producers are not checked.
@@ -25,8 +26,8 @@ const (
 	maxTopicName = 249
 )
 
-// PartitionProducer identifies one moved producer on one partition, by topic, partition and producer id. It is the key under which an
-// [OrderGuard] tracks the order of that producer's first batches.
+// PartitionProducer identifies one producer on one partition, by topic, partition and producer id. An [OrderGuard] uses it as a key, to
+// keep the producer's batches in order just after the producer has moved to another cluster.
 type PartitionProducer struct {
 	Topic     string
 	Partition int32
@@ -42,11 +43,13 @@ type OrderGuard struct {
 	swept  time.Time
 }
 
-// orderState is what an [OrderGuard] remembers about one producer on one partition: which batches were refused, and whether the broker has
-// accepted a batch yet. It is used to recognise the producer's oldest unacknowledged batch.
+// orderState is what an [OrderGuard] remembers about one producer on one partition, just after the producer has moved to another cluster.
+// The producer's oldest unacknowledged batch must reach the broker first. To find that batch, the guard refuses batches and sees which one
+// the client resends first. So orderState lists the refused batches, and says whether the broker has accepted a batch yet.
 type orderState struct {
-	// refused holds the first sequence numbers of the refused batches, in ascending order. An entry is dropped when a batch with a lower
-	// number arrives.
+	// refused holds the first sequence numbers of the batches that the proxy has refused, in ascending order. The proxy lets a retry of a
+	// listed batch through. When a batch with a lower number arrives, the higher numbers are dropped, because their batches are not the
+	// producer's oldest.
 	refused []int32
 	since   int64 // when the entry was created, in Unix seconds
 	lowest  int32 // the lowest first sequence number of all batches seen
@@ -67,7 +70,9 @@ func (o *OrderGuard) Admit(who PartitionProducer, b protocol.Batch, next bool, n
 	case len(who.Topic) > maxTopicName:
 		return true // The broker will refuse the topic name, so no memory is spent on it.
 	case !ok && !o.hasRoom(now):
-		return true // There is no room to remember this producer. If its batch were refused, every retry would be refused too.
+		// There is no room to remember this producer, so the batch passes unchecked. The guard could not remember a refusal, and so would
+		// refuse every retry too.
+		return true
 	}
 
 	if !ok || a.epoch != b.ProducerEpoch() {
@@ -86,9 +91,10 @@ func (o *OrderGuard) Admit(who PartitionProducer, b protocol.Batch, next bool, n
 	return admitted
 }
 
-// isOldest reports whether the batch with the given first sequence number is its producer's oldest unacknowledged batch. next means that
-// the batch directly follows the producer's last mirrored batch. refused holds the first sequence numbers of the refused batches, omitting
-// any that come after this batch.
+// isOldest reports whether a batch is its producer's oldest unacknowledged batch.
+//   - first is the batch's first sequence number.
+//   - next is true if the batch directly follows the producer's last mirrored batch.
+//   - refused holds the first sequence numbers of the batches that the proxy has already refused. None of them is higher than first.
 func isOldest(first int32, next bool, refused []int32) bool {
 	switch {
 	case next && len(refused) == 0:
@@ -96,7 +102,8 @@ func isOldest(first int32, next bool, refused []int32) bool {
 	case first == 0:
 		return true // This is the first batch of the producer's epoch.
 	}
-	// The batch is the oldest if it is a retry after a refusal, and no earlier batch has arrived in between.
+	// After a refusal, a client resends its oldest batch first. So this batch is the oldest if the proxy has refused it before, and no
+	// batch with a lower sequence number has arrived since that refusal.
 	return slices.Contains(refused, first)
 }
 

@@ -131,9 +131,10 @@ func (t *Table) Observe(b protocol.Batch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	// t.ahead tracks the batch headers that must still be saved, so that retries can be recognised after a failover. A batch needs saving
-	// if an idempotent, non-transactional producer wrote it. It also needs saving if it replaces what was known from its offset on, as the
-	// table's first batch does (t.next is 0).
+	// With zero_loss, batch headers are stored in the zero-loss journal, so that retries can be recognised after a failover. t.ahead tracks
+	// what must still be written there. A write is needed for each batch of an idempotent, non-transactional producer. It is also needed if
+	// this is the table's first batch, or if the offsets have gone back, because the journal may then have outdated headers from this
+	// offset on.
 	replaces := t.next == 0 || b.BaseOffset() < t.next
 	if replaces || (b.ProducerID() >= 0 && !b.IsTransactional()) {
 		t.ahead.markChanged(b.BaseOffset())
@@ -188,8 +189,9 @@ func (t *Table) Reset() {
 	t.ahead.publish()
 }
 
-// FailoverState returns the state to store for a partition that fails over at source offset end. cluster is the tag of the cluster that
-// takes the partition over. The result shares no memory with the table.
+// FailoverState returns the producers' last batches in the form that the ledger stores when the partition fails over. end is the first
+// source offset that was not mirrored. cluster identifies the cluster that takes the partition over. The result shares no memory with the
+// table.
 func (t *Table) FailoverState(cluster ClusterTag, end int64) *FailoverState {
 	s := &FailoverState{At: time.Now().UTC(), Cluster: cluster, End: end, Producers: t.Save().Producers}
 	for id := range s.Producers {

@@ -26,7 +26,7 @@ func (t *Table) Save() SavedTable {
 	return SavedTable{Next: t.next, Producers: t.set.clone()}
 }
 
-// clone returns a copy of the set that holds only the producers' batches.
+// clone returns a copy of the set. It copies each producer's batches, and leaves out [Producer.Coordinator].
 func (s Set) clone() Set {
 	out := make(Set, len(s))
 	for id, p := range s {

@@ -56,8 +56,9 @@ type TxnHistory struct {
 	ActiveMillis int64
 }
 
-// IsSuccessorOf reports whether the producer got its transactional id later than the id's holder on this cluster. The arguments are that
-// holder's transaction start time and timeout, as this cluster's coordinator reports them.
+// IsSuccessorOf compares two producers with the same transactional id: the producer on the source that h describes, and the producer that
+// this cluster's coordinator knows. It reports whether the source's producer is the newer one. The arguments are the transaction start time
+// and timeout that this cluster's coordinator reports.
 func (h TxnHistory) IsSuccessorOf(startMillis int64, timeoutMillis int32) bool {
 	if h.Fenced || h.ActiveMillis == 0 {
 		return false
@@ -121,7 +122,9 @@ func ReconstructTxn(states iter.Seq[*FailoverState], t Txn) TxnHistory {
 	case !commitMirrored, !t.OwnEpoch && denied && !confirmed:
 		h.Outcome = Absent
 	case missing, !t.OwnEpoch && (denied || !confirmed):
-		// When transactions share an epoch, only the coordinator can rule out a later transaction that began but was not mirrored.
+		// A commit marker was mirrored, but that is not enough. Either another partition lacks its marker, or the marker may belong to an
+		// earlier transaction of the producer. Without KIP-890, a producer's transactions share one epoch, so only the source's coordinator
+		// could have confirmed that the marker is the latest transaction's.
 		h.Outcome = Unknown
 	default:
 		h.Outcome = Committed
@@ -129,8 +132,9 @@ func ReconstructTxn(states iter.Seq[*FailoverState], t Txn) TxnHistory {
 	return h
 }
 
-// commitRaisedEpoch reports whether some partition's batches show that the transaction had its own epoch (KIP-890). The request alone may
-// not show that. A sink that has been restored from a checkpoint repeats the commit without using KIP-890.
+// commitRaisedEpoch reports whether the batches of some partition show that t used KIP-890, in which each commit raises the producer epoch.
+// The version of the client's EndTxn request doesn't always show that. A Flink sink that has been restored from a checkpoint repeats its
+// commit without using KIP-890.
 func (t Txn) commitRaisedEpoch(states iter.Seq[*FailoverState]) bool {
 	for s := range states {
 		if p := s.Producers[clientID(t.ProducerID)]; p != nil && len(p.Batches) > 1 {

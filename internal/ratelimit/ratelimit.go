@@ -25,8 +25,9 @@ const (
 	// minRequestBytes is the lower bound on the bytes that one request may fetch. Without it, the traffic at a very low rate would be
 	// mostly headers.
 	minRequestBytes = 16 << 10
-	// maxDebtTime limits how long the traffic of caught-up partitions can delay the partitions with a backlog. Bytes that would extend the
-	// delay beyond this time are not counted. Without the limit, a backlog would have to wait long after a peak of traffic.
+	// maxDebtTime is the longest time for which a past peak of traffic can delay the partitions with a backlog. These partitions get only
+	// the part of the rate that caught-up partitions leave over. If caught-up partitions exceed the rate, the backlog waits until the
+	// excess is made up for. Any excess that would make this wait longer than maxDebtTime is ignored.
 	maxDebtTime = 30 * time.Second
 	// recheckInterval is the longest time that a caller waits before it checks the limit again, and so notices a new rate.
 	recheckInterval = 250 * time.Millisecond
@@ -55,7 +56,8 @@ func (d *debt) addCapped(n int, rate int64) {
 	d.taken += min(float64(n), max(d.paid+float64(rate)*maxDebtTime.Seconds()-d.taken, 0))
 }
 
-// waitTime returns how long to wait until d.paid reaches target, but at most recheckInterval.
+// waitTime returns how long a request must wait until the rate has allowed a total of target bytes. d.paid is the total that the rate has
+// allowed so far. The result is at most recheckInterval.
 func (d *debt) waitTime(target float64, rate int64) time.Duration {
 	// target may include bytes that a request had reserved and then didn't fetch. The caller needn't wait for those bytes.
 	target = min(target, d.taken)
@@ -70,7 +72,7 @@ func (d *debt) waitTime(target float64, rate int64) time.Duration {
 type Limiter struct {
 	mu            sync.Mutex
 	rates         Rates
-	paidUntil     time.Time // the time at which the debts were last reduced
+	paidUntil     time.Time // the time up to which the bytes that the rates allow have been credited to caughtUp and all
 	caughtUp, all debt
 	caughtUpBytes int64
 	lastThrottled time.Time // when the limit last made a caller wait
@@ -79,7 +81,8 @@ type Limiter struct {
 	abandoned []Reader
 }
 
-// Set changes the rates. Existing debts are then paid at the new rates.
+// Set changes the limits in bytes per second. Bytes that were already fetched in excess still delay further requests, by a time that
+// follows from the new limits.
 func (l *Limiter) Set(r Rates, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,8 +97,8 @@ func (l *Limiter) Set(r Rates, now time.Time) {
 	l.rates = r
 }
 
-// pay reduces the debts by the bytes that the rates have allowed since the last call, and reports whether a limit is set. The caller must
-// hold mu.
+// pay credits the bytes that the limits have allowed since the last call. It updates both accounts of fetched and allowed bytes: l.caughtUp
+// and l.all. It reports whether a limit is set. The caller must hold mu.
 func (l *Limiter) pay(now time.Time) bool {
 	if elapsed := now.Sub(l.paidUntil); elapsed > 0 {
 		l.caughtUp.pay(l.rates.CaughtUp, elapsed)
@@ -112,8 +115,8 @@ func (l *Limiter) Usage() (caughtUpBytes int64, lastThrottled time.Time) {
 	return l.caughtUpBytes, l.lastThrottled
 }
 
-// Charge counts n bytes that were fetched for caught-up partitions without waiting for the limit. These bytes delay other requests, but by
-// no more than maxDebtTime.
+// Charge counts n bytes of a fetch that was exempt from the limit. The bytes count as traffic of caught-up partitions. They delay other
+// requests, but by no more than maxDebtTime.
 func (l *Limiter) Charge(now time.Time, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -147,8 +150,8 @@ func (l *Limiter) Wait(ctx context.Context, n int) error {
 	}
 }
 
-// takeAbandoned returns the Reader with the oldest reservation of a cancelled Wait. If there is none, it returns a Reader without a
-// reservation.
+// takeAbandoned returns a Reader for a new call of [Limiter.Wait]. Wait reserves its bytes before it blocks, so a cancelled call leaves
+// reserved bytes behind. The returned Reader takes over the oldest such reservation, if there is one.
 func (l *Limiter) takeAbandoned() Reader {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -172,8 +175,10 @@ func (l *Limiter) abandon(r Reader) {
 type Reader struct {
 	Limiter *Limiter
 
-	reserved int     // the bytes reserved for the next request that fetches a backlog; the limiter has already counted them
-	readyAt  float64 // the reserved bytes may be fetched when Limiter.all.paid reaches this value
+	reserved int // the bytes reserved for the next request that fetches a backlog; the limiter has already counted them
+	// readyAt is the reservation's place in the queue, in bytes. The reserved bytes may be fetched once the limit has allowed this many
+	// bytes in total (Limiter.all.paid).
+	readyAt float64
 }
 
 // Permit is the rate limiter's decision about a mirror's next Fetch request. It says how many bytes the request may fetch, and which
@@ -181,8 +186,10 @@ type Reader struct {
 type Permit struct {
 	Limited           bool // whether a limit is set at all
 	CaughtUp, Backlog bool
-	MaxBytes          int32         // the maximum size of the response
-	RetryAfter        time.Duration // how long to wait before trying again for the partitions that are not permitted
+	MaxBytes          int32 // the maximum size of the response
+	// If CaughtUp or Backlog is false, the request must leave those partitions out. RetryAfter is then how long to wait before asking for
+	// another Permit.
+	RetryAfter time.Duration
 }
 
 // Permit decides what the next Fetch request may fetch. The argument most is the largest response size that the caller wants, and backlog

@@ -28,8 +28,8 @@ const (
 	PathWaves = "/v1/waves"
 	// PathWatch accepts a [WatchRequest] by POST, and responds with the [Proposals].
 	PathWatch = "/v1/waves/watch"
-	// PathFollow is used when a second Lockstep runs in front of a mirror's source. The Lockstep that runs a switch sends its requests for
-	// that second Lockstep to this path.
+	// PathFollow is for requests between two Lockstep installations, one for each cluster. The installation that runs a switch posts to
+	// this path of the other installation, so that both take part in the switch.
 	PathFollow = "/v1/switch/follow"
 )
 
@@ -40,9 +40,10 @@ const DefaultMaxPause = 5 * time.Second
 // Request is the body of the admin API's request to switch a mirror's clients to the other cluster.
 type Request struct {
 	Mirror string `json:"mirror"`
-	// To names the cluster that the clients move to. If To is set, SourceLost means that the other cluster is lost. If To is empty, the
-	// clients move to the second cluster of the configuration, or with Back to the first. DestinationLost is the older way to request a
-	// move to the first cluster because the second is lost.
+	// To names the cluster that the clients move to. SourceLost then means that the cluster which they leave is lost.
+	//
+	// If To is empty, the clients move to the second cluster in the configuration. Either Back or the older flag DestinationLost moves them
+	// to the first cluster instead. DestinationLost also declares the second cluster lost.
 	To              string `json:"to,omitempty"`
 	Back            bool   `json:"back,omitempty"`
 	SourceLost      bool   `json:"source_lost,omitempty"`
@@ -129,14 +130,16 @@ type Report struct {
 	Monitoring  string         `json:"watch,omitempty"` // a sentence about what Lockstep monitors after the switch
 	Warnings    []string       `json:"warnings,omitempty"`
 	Aborted     []string       `json:"aborted,omitempty"` // the transactions that were left open
-	Silent      []string       `json:"silent,omitempty"`  // the instances whose fronts have not acknowledged a switch from a lost source
+	// After a switch with --lost, Silent lists the instances whose fronts have not acknowledged the switch.
+	Silent []string `json:"silent,omitempty"`
 	// Commands lists the commands that the report's sentences suggest. They are not stored in the ledger.
 	Commands problem.Commands `json:"commands,omitempty"`
-	// ZeroLoss has the data from which the sentence in Data about the topics with zero_loss was built. ZeroLoss is set only on the instance
-	// that ran a switch from a lost source.
+	// ZeroLoss reports which records were lost in the topics that zero_loss protects. The field Data says the same in words. ZeroLoss is
+	// set only after a switch with --lost, and only on the instance that ran that switch.
 	ZeroLoss *zeroloss.Report `json:"zero_loss,omitempty"`
-	// RefusedClients lists the clients that their new cluster refuses. AwaitedLogins counts the logins that are expected on that cluster
-	// and have not happened yet. Both are computed for each request, and are never stored.
+	// RefusedClients lists the moved clients that the new cluster has refused. AwaitedLogins counts the clients' logins that the new
+	// cluster has neither accepted nor refused yet. Both fields are computed whenever the admin API returns the report, and are never
+	// stored.
 	RefusedClients []problem.Problem `json:"refused_clients,omitempty"`
 	AwaitedLogins  int               `json:"awaited_logins,omitempty"`
 
@@ -231,11 +234,11 @@ type Site struct {
 	Readable bool   `json:"readable"` // this instance can read the cluster's ledger
 	// Served is when a front last passed clients to the cluster. It may be a few seconds too early.
 	Served time.Time `json:"served,omitzero"`
-	// ForcedInUseAt is when `switch --lost` made this cluster the one that the clients use. The time is zero once the other cluster's
-	// ledger has recorded that switch.
+	// ForcedInUseAt is the time at which `switch --lost` put this cluster in use. The field is set only until that switch has been copied
+	// to the other cluster's ledger.
 	ForcedInUseAt time.Time `json:"claimed,omitzero"`
-	// FailedOver means that a `switch --lost` has moved the clients to this cluster. That switch is the one at ForcedInUseAt, or another
-	// one shortly before.
+	// FailedOver means that a recent `switch --lost` has really moved the clients to this cluster. If the operator has repeated the command
+	// since, ForcedInUseAt is the time of the repetition, not of the move.
 	FailedOver bool `json:"failed_over,omitempty"`
 	// Silent lists the instances whose fronts have not acknowledged the last `switch --lost` that moved clients to this cluster.
 	Silent []string `json:"silent,omitempty"`

@@ -15,8 +15,8 @@ import (
 // cluster the clients use.
 type ClusterPair struct {
 	ID string // this instance's id
-	// Halves has this instance's access to each of the two clusters. The first element is nil if Lockstep only reads from the first
-	// cluster, which then has no ledger.
+	// Halves has this instance's access to each of the two clusters, in the order of the configuration. If the first cluster is read-only
+	// for Lockstep, that cluster has no ledger, and its element is nil.
 	Halves [2]*ClusterPart
 	// Whole is the name of the installation's only mirror, as opposed to the names of that mirror's waves. Whole and Names are empty if the
 	// configuration doesn't name the clusters.
@@ -25,7 +25,8 @@ type ClusterPair struct {
 	Site  string // the name of the cluster next to this instance, or ""
 }
 
-// Ledgers yields the instance's part for each cluster that has a ledger.
+// Ledgers iterates over the clusters that have a ledger. For each, it yields the [ClusterPart] that gives access to the cluster and its
+// ledger.
 func (p *ClusterPair) Ledgers(yield func(*ClusterPart) bool) {
 	for _, h := range p.Halves {
 		if h != nil && !yield(h) {
@@ -53,8 +54,8 @@ func (p *ClusterPair) States(mirror string) sites.States {
 	return sites.States{p.Stored(mirror, sites.First).Switch, p.Stored(mirror, sites.Second).Switch}
 }
 
-// EffectiveState returns the state of a mirror's switch from the ledger that has the later state. In the result, "source" always means the
-// first cluster, and "destination" the second.
+// EffectiveState returns the current state of a mirror's switch. Each cluster's ledger stores a state, and the more recent of the two
+// applies. In the result, "source" always means the cluster on which the clients began, and "destination" means the other cluster.
 func (p *ClusterPair) EffectiveState(mirror string) epoch.Switch {
 	states := p.States(mirror)
 	if later, ok := states.Later(); ok && later == sites.First {
@@ -73,7 +74,7 @@ func (p *ClusterPair) LedgerLags(mirror string, c sites.Cluster) bool {
 	return ordered && states.ClientsPer(c) == c && states.ClientsPer(later) != c
 }
 
-// OnFirstCluster reports whether a mirror's clients are on the first cluster.
+// OnFirstCluster reports whether a mirror's clients are on the cluster on which they began, which is listed first in the configuration.
 func (p *ClusterPair) OnFirstCluster(mirror string) bool {
 	return p.EffectiveState(mirror).Side == epoch.SideSource
 }
@@ -88,8 +89,9 @@ func (p *ClusterPair) HasOwnState(mirror string, c sites.Cluster) bool {
 	return p.Halves[c] != nil && wavenote.WaveNote.Find(p.Halves[c].View, mirror) != nil
 }
 
-// Inherits reports whether, in a cluster's ledger, the whole mirror's switch state also applies to the wave. The result is always false if
-// the installation has only one ledger, because the name may then belong to an unrelated mirror.
+// Inherits reports whether a wave has no switch state of its own in cluster c's ledger, and shares the state of the mirror that it is part
+// of. If the installation has only one ledger, the result is always false. Such an installation can have several mirrors, so the given name
+// may be that of an unrelated mirror.
 func (p *ClusterPair) Inherits(wave string, c sites.Cluster) bool {
 	other := p.Halves[c.Other()]
 	switch {
@@ -101,7 +103,8 @@ func (p *ClusterPair) Inherits(wave string, c sites.Cluster) bool {
 		return true // Neither ledger has split the wave off yet, so its clients still move with the mirror.
 	}
 
-	// Only the other ledger has split the wave off, and the wave may have been switched separately since then.
+	// The wave has its own switch state only in the other ledger, so it may have been switched separately. sites.Covers rules that out
+	// before the wave may share the mirror's state.
 	return sites.Covers(p.Halves[c].State(p.Whole).Switch, other.State(p.Whole).Switch, other.State(wave).Switch)
 }
 

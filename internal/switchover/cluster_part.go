@@ -51,8 +51,8 @@ type ClusterPart struct {
 	Drain func(context.Context) error
 	// Progress returns a mirror's progress in copying. It sends no request to a cluster.
 	Progress func(mirror string) verdict.Progress
-	// ProgressSince is like Progress, but may reuse a measurement that was taken at the time since or later. Reuse saves work when there
-	// are many waves. Only waves need ProgressSince.
+	// ProgressSince is like Progress, but may reuse an earlier measurement that is not older than the given time. Reuse saves work when
+	// there are many waves. Only waves need ProgressSince.
 	ProgressSince func(mirror string, since time.Time) verdict.Progress
 	// Sole returns an error if the ledger shows that another instance uses this instance's id.
 	Sole func() error
@@ -70,7 +70,8 @@ type Copier interface {
 	// source's partition is a copy below the offset upTo, which is math.MaxInt64 while the copying continues. ownEnd is where the source's
 	// log ended before it was truncated to become a copy, or -1.
 	EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) (upTo, ownEnd int64), error)
-	// AwaitsSource reports whether the other cluster has yet to fail a partition over for a switch.
+	// AwaitsSource reports whether a partition's failover on the mirror's source is still pending. A switch that moves the clients to that
+	// cluster has ordered the failover. Until the failover is done, a failback of the partition on this cluster would only wait.
 	AwaitsSource(mirror, topic string, partition int32) bool
 	// ReadAhead opens the connections that a mirror's switch will need, and finds the topics that are completely copied already.
 	ReadAhead(ctx context.Context, mirror string)
@@ -78,8 +79,9 @@ type Copier interface {
 	// the two clusters. CompareRetention makes a new comparison.
 	Oldest(mirror string) map[partkey.Key]completeness.Oldest
 	CompareRetention(ctx context.Context, mirror string)
-	// SettleGroups waits for the offset commits that the mirrors have in flight for certain groups. These are the groups that the switch of
-	// another mirror or wave of the same source is moving (state FENCED).
+	// SettleGroups waits for the offset commits that this instance's mirrors have in flight. When a switch is moving groups (state FENCED),
+	// the other mirrors and waves of the same source must commit no more offsets for these groups. Their later commits skip the groups, so
+	// only the commits in flight need to be awaited.
 	SettleGroups(context.Context) error
 }
 
@@ -91,8 +93,11 @@ func (s *ClusterPart) AwaitLedger(ctx context.Context) bool {
 // State returns the state of a mirror's switch in this cluster's ledger.
 func (s *ClusterPart) State(mirror string) ledger.Switch { return s.View.Switch(mirror) }
 
-// IsForeign reports whether a switch state in this ledger is a copy of a state that another Lockstep installation has decided. IsForeign
-// doesn't compare the cluster name in st.Leader, because instances may disagree about that name while a cluster is being renamed.
+// IsForeign reports whether another Lockstep installation has decided the switch state st. That is so if st was copied from the other
+// cluster's ledger (st.Leader is set), and this installation doesn't run that ledger.
+//
+// Only the presence of st.Leader counts, not the cluster name in it. Instances may disagree about that name while a cluster is being
+// renamed.
 func (s *ClusterPart) IsForeign(st ledger.Switch) bool {
 	return st.Leader != "" && s.Halves[s.Cluster.Other()] == nil
 }
@@ -128,7 +133,8 @@ func (s *ClusterPart) EachState(ctx context.Context, mirror string, f func(conte
 	}
 }
 
-// Fronts returns the acknowledgements of the instances that serve a front of a mirror.
+// Fronts returns the instances that serve a front of a mirror. It maps each instance's id to the ledger entry in which the instance
+// acknowledges the states of the mirror's switch.
 func (s *ClusterPart) Fronts(mirror string) map[string]ledger.SwitchAck {
 	acks := s.View.SwitchAcks(mirror)
 	maps.DeleteFunc(acks, func(_ string, m ledger.SwitchAck) bool { return !m.Front })

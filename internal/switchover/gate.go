@@ -91,8 +91,8 @@ func NotKnown(name, what string, err error, remedy string) Gate {
 	return GateOf(problem.Problem{Kind: name, Unknown: what, Cause: fmt.Sprintf("it is not known %s (%v)", what, err), Remedy: remedy})
 }
 
-// UnknownClientGates returns a warning that lists what earlier checks could not find out about the clients, or nil if unknowns is empty. A
-// switch from a lost cluster uses this warning, because it queries no cluster about the clients.
+// UnknownClientGates returns a warning that lists what is not known about the clients, or nil if unknowns is empty. It is used by `switch
+// --lost`. That command queries no cluster about the clients, so it can only repeat what earlier checks have left open.
 func UnknownClientGates(unknowns []string) []Gate {
 	if len(unknowns) == 0 {
 		return nil
@@ -103,8 +103,8 @@ func UnknownClientGates(unknowns []string) []Gate {
 	return []Gate{g}
 }
 
-// GainedRightsGates returns a gate that lists the rights that users would gain on the destination, or nil if gains is empty. It is for a
-// switch from a lost cluster, which relies on the results of earlier checks.
+// GainedRightsGates returns a gate that lists the rights that users would gain on the destination, or nil if gains is empty. It is used by
+// `switch --lost`. That command can't read the source's ACLs, so gains comes from an earlier comparison of the clusters' ACLs.
 func GainedRightsGates(gains []problem.Problem) []Gate {
 	if len(gains) == 0 {
 		return nil

@@ -29,18 +29,19 @@ import (
 // functions that check whether a switch would work.
 type Mirror struct {
 	Clusters
-	SourceOptions []kgo.Opt        // used to create Clusters.Source when it is first needed
-	Bootstrap     []string         // the source's bootstrap addresses
-	MonitorFor    time.Duration    // how long the source is monitored after a failover
-	DeleteAfter   time.Duration    // how long the copy of a deleted topic is kept; 0 means until an operator decides
-	BumpStep      int32            // how much a failover adds to the leader epochs that clients see
-	Peer          *Peer            // nil if no Lockstep in front of the source takes part
-	Waves         *waves.Selection // how the whole mirror is divided into waves, if this is one of the waves; may be nil
-	ReportLoss    LossReporter     // nil if zero_loss can't protect any topic
+	SourceOptions []kgo.Opt     // used to create Clusters.Source when it is first needed
+	Bootstrap     []string      // the source's bootstrap addresses
+	MonitorFor    time.Duration // how long the source is monitored after a failover
+	DeleteAfter   time.Duration // how long the copy of a deleted topic is kept; 0 means until an operator decides
+	BumpStep      int32         // how much a failover adds to the leader epochs that clients see
+	// Peer is a second Lockstep installation that serves the source and takes part in this mirror's switches. It is nil if there is none.
+	Peer       *Peer
+	Waves      *waves.Selection // how the whole mirror is divided into waves, if this is one of the waves; may be nil
+	ReportLoss LossReporter     // nil if zero_loss can't protect any topic
 	// Gates examines whether clients can move from the source to the destination.
 	Gates func(context.Context, Clusters) []Gate
-	// RightsOnReturn checks whether users would gain a right by switching back to the source. It is for a switch back that no mirror in the
-	// opposite direction has prepared. It may be nil.
+	// RightsOnReturn checks whether users would gain a right by switching back to the source. It is used if no mirror copies from the
+	// destination back to the source. It may be nil.
 	RightsOnReturn func(context.Context, Clusters, []*ledger.Partition) Gate
 	// TryLogins makes the fronts try their clients' logins at the destination.
 	TryLogins func(context.Context) error
@@ -53,8 +54,8 @@ type Mirror struct {
 	Gains func() []problem.Problem
 	// RetestLogins makes the instances test the logins that they perform on behalf of clients. It may be nil.
 	RetestLogins func(context.Context) error
-	// LoginResults returns the RefusedClients and AwaitedLogins of a [Report], for clients that have moved to the destination. It may be
-	// nil.
+	// LoginResults reports on the clients that moved to the destination at the given time. It returns the clients that the destination has
+	// refused, and the number of logins that the destination has neither accepted nor refused yet. It may be nil.
 	LoginResults func(since time.Time) (refused []problem.Problem, awaited int)
 }
 
@@ -88,9 +89,11 @@ func (c *Clusters) Client(s epoch.Side) *kgo.Client {
 // returns the report both as data and as text, and either may be empty. st is the switch's state while clients wait.
 type LossReporter func(ctx context.Context, st epoch.Switch) (*zeroloss.Report, string)
 
-// Peer has the address and login of a second Lockstep that takes part in a switch. That Lockstep runs in front of a mirror's source, and
-// mirrors in the opposite direction. The peer decides nothing. It stores each switch state that it receives in its own ledger, and its
-// instances act on that state.
+// Peer has the address and login of a second Lockstep installation that takes part in a switch. The peer is the proxy of the mirror's
+// source, and mirrors in the opposite direction.
+//
+// The peer decides nothing. This installation sends it each state of the switch. The peer stores the state in its own ledger, and the
+// peer's instances act on it.
 type Peer struct {
 	Net                network.Net
 	Address, TokenFile string
@@ -112,14 +115,15 @@ type Front interface {
 	Holdup() string
 	// Drop closes the broker connections on which Fence has waited in vain for responses.
 	Drop()
-	// Clients returns the figures about the clients since the last call of Fence began.
+	// Clients returns figures on how the latest call of Fence has affected the clients, such as the longest wait and the number of moved
+	// connections.
 	Clients() ClientStats
 	// Members returns the group members that this instance has observed in the clients' requests to the given cluster.
 	Members(side epoch.Side) *seats.MemberTable
 	// SetRules sets which requests to the source the front refuses. It doesn't block, and the rules may be nil.
 	SetRules(*waves.Rules)
-	// Settle waits for earlier writes to anything that the rules of SetRules now refuse. It covers the writes that the front passed on
-	// before the call, and returns nil when the source has handled them.
+	// Settle waits until the source has handled certain writes in flight, and then returns nil. These are the writes that the front passed
+	// on before the call, but would refuse now because of SetRules.
 	Settle(ctx context.Context) error
 }
 
@@ -140,7 +144,8 @@ func (s *ClusterPart) SetMirrors(mirrors map[string]*Mirror) {
 	}
 }
 
-// Mirrors returns the configured mirrors by name. The caller must neither change them nor use their Source.
+// Mirrors returns the configured mirrors by name. The caller must not change them. It must not use their Source clients either, because
+// only [ClusterPart.Mirror] creates those, under a lock.
 func (s *ClusterPart) Mirrors() map[string]*Mirror {
 	s.mu.Lock()
 	defer s.mu.Unlock()

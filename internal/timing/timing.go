@@ -14,13 +14,14 @@ const (
 	// SpoolAfter is how long the mirror keeps a batch in memory while the batch waits behind an open transaction. After that time, the
 	// batch moves to the spool.
 	SpoolAfter = 5 * time.Second
-	// MaxUnspooledTime is how long a record that waits behind an open transaction may be only in memory, before the spool has it. The
-	// verdict assumes this time when it estimates what a killed instance has lost.
+	// MaxUnspooledTime is the longest time until a record that waits behind an open transaction is safely in the spool. It is SpoolAfter
+	// plus a margin of one second. The verdict assumes that a killed instance has lost the waiting records that are younger than this.
 	MaxUnspooledTime = SpoolAfter + time.Second
 	// ReportTTL is how long an instance's status report, or a read of the ledger, is considered up to date.
 	ReportTTL = 5 * time.Second
-	// FrontRestartGrace is how long Lockstep assumes that a front is only restarting after the front has deregistered from the ledger. The
-	// front counts as gone only after this time, and only when some instance has been running for this long (W38).
+	// FrontRestartGrace keeps Lockstep from taking a restarting front for a front that is gone for good (W38). A front that has
+	// deregistered from the ledger counts as gone only after this time. In addition, at least one instance must have been running for this
+	// long, because otherwise all instances may just be restarting.
 	FrontRestartGrace = 30 * time.Second
 	// TopicReservationTTL is how long a new topic's name stays reserved for the cluster on which the topic is being created. Meanwhile the
 	// topic can't be created on the other cluster. After this time, either the brokers' metadata lists the topic, or the topic will never
@@ -53,9 +54,9 @@ const (
 	// LedgerSilentAfter is how long an instance may fail to read a cluster's ledger before it considers that cluster unreachable. From then
 	// on, the instance assumes that the hold may have been lifted in that ledger.
 	LedgerSilentAfter = 3 * time.Second
-	// HoldGrace is the time that instances get to resume mirroring after the destination is reachable again. Meanwhile fronts fail no write
-	// to a protected topic. A Kafka follower would resume at once, and Lockstep's slower start must not turn a short outage into an error
-	// for clients.
+	// HoldGrace is the time that instances get to resume mirroring after the destination is reachable again. During this time, fronts don't
+	// reject writes to protected topics. Lockstep needs longer to resume copying than a Kafka follower does. Without the grace, that delay
+	// would turn a short outage into an error for clients.
 	HoldGrace = 8 * time.Second
 	// RefuseWritesLag is how long the copy of a protected partition may make no progress before fronts refuse writes to the partition.
 	// Kafka's controller removes an unresponsive follower from the in-sync replicas after the same time.

@@ -24,8 +24,9 @@ type Topology struct {
 type Conflict struct {
 	Use
 	Mirror string // the client's mirror or wave
-	// Other is the mirror or wave of the resource. For a topic, this is the topic's mirror. For a group that a wave's patterns match, it is
-	// that wave. Otherwise it is the mirror of With, which is another client that uses the same group or transactional id.
+	// Other is the mirror or wave that the topic, group or transactional id belongs to. A group belongs to the wave whose patterns match
+	// it, if there is one. Any other group, and any transactional id, counts as belonging to the mirror of a second client that uses it
+	// too. The field With then has that second client.
 	Other string
 	With  clients.Client
 }
@@ -64,8 +65,8 @@ func (e *Topology) Conflicts(mirror string) (found []Conflict) {
 	return found
 }
 
-// namesUsed returns the topics, groups or transactional ids that clients use in the way that kind describes. own has those of the given
-// mirror's clients. others has those of the clients of the source's other mirrors.
+// namesUsed returns two sets of topics, groups or transactional ids. The first set has the names that the given mirror's clients use. The
+// second has the names that the source's remaining clients use. Only one kind of use is considered, such as joining a group.
 func (e *Topology) namesUsed(mirror string, kind Kind) (own, others map[string]bool) {
 	own = map[string]bool{}
 	others = map[string]bool{}
@@ -89,8 +90,9 @@ func (e *Topology) waveOfGroup(group string) string {
 	return e.WaveOfGroup(group)
 }
 
-// Groups returns the groups that move with a mirror or wave, sorted. It considers the groups that clients use, and the groups in listed. A
-// group moves if the wave's patterns match it. A group that matches no wave's patterns moves if only this mirror's clients use it.
+// Groups returns the consumer groups that a switch of the given mirror or wave moves to the other cluster, sorted. If a wave's patterns
+// match a group, the group moves with that wave. Any other group moves if only clients of the given mirror or wave use it. The parameter
+// listed names further groups to match against the patterns, besides those that clients use.
 func (e *Topology) Groups(mirror string, listed ...string) []string {
 	own, others := e.namesUsed(mirror, Joins)
 	for _, name := range slices.Concat(listed, slices.Collect(maps.Keys(own)), slices.Collect(maps.Keys(others))) {
@@ -116,8 +118,8 @@ func (e *Topology) Staying(mirror, topic string) bool {
 	return of != "" && of != mirror && !e.Moved[of]
 }
 
-// Inputs returns the topics that a mirror's clients read, and that stay on the source with another mirror. A topic's value is true if one
-// of the clients reads the topic with read_uncommitted.
+// Inputs returns the topics that a mirror's clients read, but that belong to a different mirror or wave which is still on the source. A
+// topic's value is true if one of the clients reads the topic with read_uncommitted.
 func (e *Topology) Inputs(mirror string) map[string]bool {
 	inputs := map[string]bool{}
 	for _, u := range e.Uses {

@@ -39,6 +39,6 @@ func connectIDs(uses []Use) map[string][]string {
 	return clusters
 }
 
-// connectAdmin returns a regular expression for the client id of the admin client of a Connect cluster's workers. The fronts never observe
-// that client using a topic, so the id must be added separately.
+// connectAdmin returns a regular expression that matches the id of a Connect worker's admin client. group is the Connect cluster's group.
+// The fronts never observe that client using a topic, so connectIDs can't find its id.
 func connectAdmin(group string) string { return Literal(group) + "-(.*-)?shared-admin" }

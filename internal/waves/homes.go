@@ -11,8 +11,8 @@ import (
 // Home says which cluster a topic or a group belongs to while some waves or mirrors have moved and others have not. The other cluster has
 // at most a copy. Fronts refuse changes to the copy, because such changes would be lost.
 type Home struct {
-	// Mirror is the mirror or wave that the topic or group moves with. Mirror is empty if that is the front's own mirror, or if the topic
-	// or group belongs to no mirror.
+	// Mirror names the mirror or wave that the topic or group moves with. It is empty if the topic or group moves with the clients of the
+	// front that looks it up, or belongs to no mirror.
 	Mirror string
 	Side   epoch.Side
 	Moving bool // Mirror's clients are being switched, and their requests are waiting.
@@ -21,8 +21,8 @@ type Home struct {
 
 // HomeOf returns which cluster a mirror's topics and groups belong to, given the state of the mirror's switch.
 func HomeOf(mirror string, st epoch.Switch) Home {
-	// In a planned switch, topics and groups count as moving from the state FENCED on, when clients' requests wait. In a switch from a lost
-	// source, they count as moving during the whole switch.
+	// In a planned switch, moving becomes true at the state FENCED, when clients' requests begin to wait. In a switch from a lost source,
+	// moving is true during the whole switch.
 	moving := st.Step >= epoch.SwitchFenced || (st.Lost && !st.Settled())
 	return Home{Mirror: mirror, Side: st.Side, Moving: moving}
 }
@@ -35,7 +35,8 @@ func (h Home) Away(side epoch.Side) bool {
 	if h.Elsewhere(side) {
 		return true
 	}
-	// The topic or group is still on the client's cluster, but another mirror's switch may be moving it away.
+	// The topic or group is still on the client's cluster. But if it belongs to a different mirror or wave than the client does, a switch
+	// may be moving it away right now.
 	return h.Mirror != "" && h.Moving
 }
 
@@ -51,8 +52,8 @@ type Homes interface {
 	Group(name string) (_ Home, sure bool)
 	// Find determines the homes of groups by querying the source. The error applies to the groups that are missing from the result.
 	Find(ctx context.Context, groups []string) (map[string]Home, error)
-	// Anchors checks which of the given groups have committed offsets on the source for a topic that has since moved away. It returns one
-	// such topic for each of these groups.
+	// Anchors finds the groups that must not be deleted on the source yet. Such a group has committed offsets there for a topic that has
+	// moved to the destination. The result maps each of these groups to one such topic.
 	Anchors(ctx context.Context, groups []string) (map[string]string, error)
 	// Birthplace returns the home that a new topic with the given name would have. sure is false if the name must first be reserved with
 	// Claim.
@@ -63,8 +64,8 @@ type Homes interface {
 	// Claim tries to reserve the names of new topics for the given cluster, and returns which cluster each topic belongs to. The error
 	// applies to the topics that are missing from the result.
 	//
-	// unasked means that the client has only requested the topics' metadata. The destination may then create the topics automatically, but
-	// they don't belong to either cluster yet.
+	// Set unasked if the client has only sent a Metadata request, which may create the topics automatically. For the destination, Claim
+	// then permits the creation but reserves no name, so either cluster can still get the topics.
 	Claim(ctx context.Context, side epoch.Side, topics []string, unasked bool) (map[string]Home, error)
 	// Ask sends a request to a cluster, with Lockstep's own login.
 	Ask(ctx context.Context, side epoch.Side, req kmsg.Request) (kmsg.Response, error)

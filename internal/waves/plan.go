@@ -106,9 +106,11 @@ func (e *Topology) Propose(parts, taken []string, offsets map[string][]string) P
 	return Plan{append(plan.Waves, proposed...), slices.Sorted(maps.Keys(free))}
 }
 
-// splitUses sorts the fronts' observations of a mirror's clients by whether the clients have moved. staying has the observations of the
-// clients that have not moved. It also has made-up observations for the groups in offsets that no front has observed. moved has the
-// observations of the moved clients, by wave.
+// splitUses divides the fronts' observations of a mirror's clients by whether the clients have moved. moved is keyed by wave. parts[0] is
+// the mirror's name.
+//
+// The parameter offsets lists the topics in which each group has committed offsets. If no front has observed one of these groups, splitUses
+// adds a made-up consumer of the group's topics to staying.
 func (e *Topology) splitUses(parts []string, offsets map[string][]string) (staying []Use, moved map[string][]Use) {
 	moved = map[string][]Use{}
 	seen := map[string]bool{}
@@ -136,7 +138,7 @@ func (e *Topology) splitUses(parts []string, offsets map[string][]string) (stayi
 }
 
 // graph is the directed graph of applications and topics from which waves are proposed. An edge from A to B means that B must move no later
-// than A. The nodes are the applications, followed by the topics that they write.
+// than A. The applications have the lowest node numbers, and the topics that they write have the rest.
 type graph struct {
 	apps   []*Application
 	topics []string

@@ -15,8 +15,8 @@ type Rules struct {
 	IDs    map[[16]byte]string
 	// Groups has the groups that clients may no longer use on the source. It maps each group to the mirror with which the group has moved.
 	Groups map[string]string
-	// Homes looks up which topics and groups belong to the other cluster. It is nil while the clients of all the source's mirrors and waves
-	// are on the same cluster.
+	// Homes looks up which cluster any topic or group belongs to, even one that the maps above don't list. It is nil while all mirrors and
+	// waves of the source have their clients on the same cluster.
 	Homes Homes
 }
 
@@ -24,8 +24,8 @@ type Rules struct {
 // topic or is moving it. Fronts refuse writes to the topic, and also reads once it has moved.
 type ClosedTopic struct {
 	Mirror string
-	// Moved means that the topic has moved to the destination. If Moved is false, clients can still read the topic on the source. In that
-	// case the topic's switch may still be abandoned, or a failover is bringing the topic back.
+	// Moved means that the topic has moved to the destination. If Moved is false, clients can still read the topic on the source. Either
+	// the topic's switch may still be abandoned, or the destination is lost and the topic is returning to the source.
 	Moved bool
 }
 
@@ -34,8 +34,8 @@ type ClosedTopic struct {
 type Topic struct {
 	Name string
 	IDs  [][16]byte
-	// Follows means that the topic is still being copied from the source. That is possible after a switch, if the topic was created on the
-	// source later.
+	// Follows means that the topic is still being copied from the source. That is possible even if its mirror has been switched, because
+	// the topic may have been created on the source after the switch.
 	Follows bool
 }
 
@@ -45,8 +45,9 @@ func Leaving(st epoch.Switch) bool {
 	return st.Side == epoch.SideDestination || st.Step >= epoch.SwitchFenced
 }
 
-// Close makes the front refuse, on the source, the topics and groups of another mirror that has the same source. st is the state of that
-// mirror's switch. Close adds nothing unless that mirror has left the source or is about to ([Leaving]).
+// Close adds topics and groups that the front must refuse on the source. They belong to the given mirror or wave, which has the same source
+// as the front's own mirror. st is the state of the given mirror's switch. Close adds nothing unless that mirror's clients have left the
+// source or are about to ([Leaving]).
 func (r *Rules) Close(mirror string, st epoch.Switch, topics []Topic, groups []string) {
 	r.Siblings = true
 	if !Leaving(st) {
@@ -57,8 +58,8 @@ func (r *Rules) Close(mirror string, st epoch.Switch, topics []Topic, groups []s
 		r.IDs = map[[16]byte]string{}
 		r.Groups = map[string]string{}
 	}
-	// A failover brings all waves back to the source, each at its own pace. The clients that arrive first are on the right cluster, so the
-	// other waves' topics must not count as moved.
+	// If the destination is lost, `switch --lost` returns all waves to the source, each at its own pace. The first clients to arrive are
+	// right to use the source. So the topics of the slower waves must not be marked as Moved, which would refuse those clients' reads.
 	moved := st.Side == epoch.SideDestination && !st.Lost
 	for _, t := range topics {
 		if moved && st.Settled() && t.Follows {
@@ -78,7 +79,8 @@ func (r *Rules) Close(mirror string, st epoch.Switch, topics []Topic, groups []s
 	}
 }
 
-// Topic looks up a topic that is closed on the source, by its name or, if name is empty, by its id. r may be nil.
+// Topic looks up a topic among those that clients may no longer use on the source. It searches by name or, if name is empty, by id. r may
+// be nil.
 func (r *Rules) Topic(name string, id [16]byte) (string, ClosedTopic, bool) {
 	if r == nil {
 		return "", ClosedTopic{}, false

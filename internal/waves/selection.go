@@ -30,16 +30,18 @@ type Selection struct {
 	adopted        *Adoptions // may be nil
 }
 
-// Adoptions maps new topics to the waves whose clients have created them. It covers only topics that match no wave's patterns, so that
-// these topics move with their creators. The map is replaced atomically. The zero value has no topics.
+// Adoptions maps new topics to waves. If a wave's client creates a topic that matches no wave's patterns, the wave adopts the topic, so
+// that the topic moves with its creator. The map is replaced atomically. The zero value has no topics.
 type Adoptions = atomic.Pointer[map[string]string]
 
-// With returns a copy of the selection that also assigns topics to the waves whose clients have created them, according to adoptions.
+// With returns a copy of the selection that also consults the map in adoptions. If a topic matches no wave's patterns, that map can assign
+// the topic to the wave whose client created it.
 func (s *Selection) With(adoptions *Adoptions) *Selection {
 	return &Selection{s.mirror, s.digest, s.waves, adoptions}
 }
 
-// Writes reports whether a wave has any pattern for topics. The clients of a wave without such patterns only read.
+// Writes reports whether a wave's clients are expected to write. A wave's topic patterns name the topics that its clients write, so a wave
+// without topic patterns only reads.
 func (s *Selection) Writes(wave string) bool {
 	return s.firstMatch(func(w compiledWave) bool { return w.name == wave && w.topics != nil }) != s.mirror
 }
@@ -130,7 +132,8 @@ func (s *Selection) firstMatch(has func(compiledWave) bool) string {
 
 func matches(re *regexp.Regexp, name string) bool { return re != nil && re.MatchString(name) }
 
-// OfTopic returns the wave whose patterns match a topic, or else the wave whose client has created the topic, or else the mirror.
+// OfTopic returns the name of the wave that a topic belongs to. That is the wave whose patterns match the topic, or else the wave whose
+// client has created it. If the topic belongs to no wave, OfTopic returns the mirror's name.
 func (s *Selection) OfTopic(topic string) string {
 	wave := s.firstMatch(func(w compiledWave) bool { return matches(w.topics, topic) })
 	if wave != s.mirror || s.adopted == nil {
@@ -142,7 +145,8 @@ func (s *Selection) OfTopic(topic string) string {
 	return wave
 }
 
-// OfGroup returns the wave whose patterns match a group, or "" if there is none. A group that matches no wave moves with its members.
+// OfGroup returns the wave whose patterns match a group, or "" if there is none. In that case, [Topology.Groups] decides from the group's
+// members when the group moves.
 func (s *Selection) OfGroup(group string) string {
 	if wave := s.firstMatch(func(w compiledWave) bool { return matches(w.groups, group) }); wave != s.mirror {
 		return wave
@@ -166,11 +170,12 @@ func (s *Selection) OfClient(c clients.Client) string {
 	})
 }
 
-// Inherit returns the switch state with which a new wave begins. own is the state that an earlier wave of the same name has left behind.
-// differs is true if the new state differs from own, and so must be stored.
+// Inherit returns the switch state with which a new wave begins. The first argument is the state that an earlier wave of the same name has
+// left behind. differs is true if the result differs from that state, and so must be stored.
 //
-// The new state is based on the mirror's state, for two reasons. The ledger entries of the wave's topics refer to sequence numbers of the
-// mirror's switch. And the wave's clients remember the leader epochs that the mirror's front has shown them (W11).
+// The result is based on the switch state of the wave's mirror, because the wave takes over topics and clients from the mirror. The topics'
+// ledger entries contain sequence numbers (Seq) from the mirror's state, so the wave must continue that numbering. And the clients remember
+// the leader epochs that the mirror's front has shown them (W11).
 func Inherit(own, mirror epoch.Switch) (_ epoch.Switch, differs bool) {
 	next := mirror
 	next.Seq = max(own.Seq, mirror.Seq)

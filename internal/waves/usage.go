@@ -70,18 +70,19 @@ const (
 	Renewal = time.Minute
 	// inactiveAfter is how long a client counts as running after a front last observed it using a topic, group or transactional id.
 	inactiveAfter = 3 * Renewal
-	// Recent is how long an observed use of a topic, group or transactional id forbids a switch that would break it. An older observation
-	// causes only a warning, because the client may never run again.
+	// Recent is the age up to which an observation of a client can forbid a switch. A switch is forbidden if it would separate the client
+	// from a topic, group or transactional id that the client has used within this time. An older observation causes only a warning,
+	// because the client may never run again.
 	Recent = 25 * time.Hour
 	// Memory is how long an observation of a client is kept. The time is long enough for monthly jobs.
 	Memory = 35 * 24 * time.Hour
 )
 
-// Merge combines lists of observations of what clients use. The result has each observation once, with its latest time, and is sorted by
-// client. Merge omits two kinds of outdated observations:
+// Merge combines lists of observations such as "client C writes topic T". The result has each observation once, with its latest time, and
+// is sorted by client. Merge omits two kinds of outdated observations:
 //
 //   - what a client did at one front, before it was given the address of another front
-//   - the former users of a group or a transactional id, if other clients have used it more recently
+//   - a client's use of a group or a transactional id, if other clients have since taken that group or id over
 func Merge(lists ...[]Use) []Use {
 	type useKey struct {
 		Fact

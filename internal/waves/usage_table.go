@@ -17,8 +17,9 @@ const (
 	maxNameLen = 1024
 )
 
-// Table collects which topics, groups and transactional ids each client of one instance's fronts uses. The data is needed to check the
-// order of waves, and to propose waves. The zero value is ready for use, and a Table is safe for concurrent use.
+// Table collects the topics, groups and transactional ids that each client uses, as observed by one instance's fronts. With this data,
+// Lockstep proposes waves, and checks that a switch separates no client from what it uses. The zero value is ready for use, and a Table is
+// safe for concurrent use.
 type Table struct {
 	mu     sync.Mutex
 	last   map[tableKey]time.Time
@@ -104,9 +105,9 @@ func (t *Table) Uses(now time.Time, topic func(Fact) string) (uses []Use, missed
 	return uses, t.missed
 }
 
-// evict removes entries of inactive clients from kept if the table is nearly full. It first removes the transactional ids that a client has
-// replaced, because some clients use a new id for each transaction. If that is not enough, evict removes the inactive entries among the
-// oldest quarter, and returns true if there were any.
+// evict makes room in a [Table] that is nearly full. kept has the table's entries, and evict deletes from that map. It first deletes each
+// client's old transactional ids, because some clients use a new id for each transaction. If that is not enough, it deletes up to a quarter
+// of all entries, taking the oldest and sparing those in recent use. forgot is true if this second step deleted anything.
 func evict(kept map[tableKey]string, last map[tableKey]time.Time, now time.Time) (forgot bool) {
 	const nearlyFull = MaxUses * 9 / 10
 	if len(kept) <= nearlyFull {

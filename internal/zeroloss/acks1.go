@@ -6,18 +6,18 @@ import (
 	"strings"
 )
 
-// A front of release 0.4 responds to writes with acks=1 at once, and doesn't remember these responses. So no topic counts as protected
-// while a single such front runs.
+// A front of release 0.4 acknowledges a write with acks=1 before the records are copied. It doesn't remember which records it has
+// acknowledged, so a failover could lose them unnoticed. No topic therefore counts as protected while any front of that release runs.
 
-// HoldsAcks1Suffix is appended to [FrontStatus].Process by a front that holds the responses to writes with acks=1. A separate field would
-// be lost when an earlier release writes a snapshot of the journal.
+// HoldsAcks1Suffix marks a front that holds the responses to writes with acks=1. Such a front appends the suffix to [FrontStatus].Process.
+// A new field wouldn't do, because earlier releases drop unknown fields when they store the statuses in a snapshot.
 const HoldsAcks1Suffix = "+acks1"
 
 func (w *FrontStatus) holdsAcks1() bool { return strings.HasSuffix(w.Process, HoldsAcks1Suffix) }
 
-// FrontWithoutAcks1Hold returns the id of a front that is not known to hold the responses to writes with acks=1, or "" if there is none.
-// Instances of earlier releases don't report this in the journal. The map earlier lists those instances, each with whether it holds such
-// responses.
+// FrontWithoutAcks1Hold returns the id of a front that might acknowledge writes with acks=1 before they are copied, or "" if there is none.
+// A front's status normally shows whether it does so, but not if the front runs an older Lockstep release. For those fronts, the caller
+// passes a map from the id to whether the front holds such acknowledgements.
 func (s *State) FrontWithoutAcks1Hold(earlier map[string]bool) string {
 	ids := slices.AppendSeq(slices.Collect(maps.Keys(earlier)), maps.Keys(s.Fronts))
 	slices.Sort(ids)
@@ -25,7 +25,8 @@ func (s *State) FrontWithoutAcks1Hold(earlier map[string]bool) string {
 		holds, known := earlier[id]
 		w := s.Fronts[id]
 		if !known {
-			// A front that has not reported its status yet is skipped. The missing status already makes topics count as unprotected.
+			// Process is empty if the front has not yet written a [FrontStatus] of its own. Such a front is skipped here, because
+			// protectionCheck already reports topics as unprotected until it has done so.
 			holds = w.holdsAcks1() || w.Process == ""
 		}
 		if !holds {
@@ -35,17 +36,17 @@ func (s *State) FrontWithoutAcks1Hold(earlier map[string]bool) string {
 	return ""
 }
 
-// recordProcessChange records that a front's process has ended or that a new process has started. No running process then knows what the
-// front has acknowledged before. was is the front's last status in the journal, or nil.
+// recordProcessChange records that a front's process has ended, or that a new one has started. No running process then knows which records
+// the front has acknowledged before. The parameter is the front's last status, or nil.
 //
-// If the former process may not have held writes with acks=1, s.Acks1GapAt moves to the current journal position. No partition counts as
-// protected until its copy has been compared with the source after that position.
+// If the former process might have acknowledged writes with acks=1 before they were copied, s.Acks1GapAt is set too. Each copy must then
+// catch up with the source again before it counts as protected.
 func (s *State) recordProcessChange(was *FrontStatus) {
 	s.ForgotAt = s.At
 	switch {
 	case s.Acks1GapAt == 0:
-		// Earlier releases don't store Acks1GapAt, so Restore replaces a 0 in a snapshot with ForgotAt. The field must therefore not stay
-		// 0.
+		// In a snapshot of the state, 0 must mean only that an earlier release has left the field out. Restore then uses ForgotAt instead,
+		// which may force a needless catch-up. So set the field now.
 		s.Acks1GapAt = s.At
 	case was != nil && !was.holdsAcks1():
 		s.Acks1GapAt = s.At // The former process may have acknowledged writes with acks=1 before they were copied.

@@ -5,16 +5,17 @@ import (
 	"slices"
 )
 
-// UpkeepPlanner computes the writes that put changed zero_loss settings into force, end a lift, and keep the list of fronts up to date. Its
-// fields are what one instance has recently read from both ledgers and from the zero-loss journal, a topic on the destination. Every
-// instance makes these writes, so each write may happen twice.
+// UpkeepPlanner works out what an instance must write to put changed zero_loss settings into force, to end a lift, or to update the list of
+// fronts. The writes go to the source's ledger and to the zero-loss journal, a topic on the destination. The fields are what the instance
+// has recently read from that journal and from each cluster's ledger. Every instance plans by itself, so each write must be safe to repeat.
 type UpkeepPlanner struct {
 	FrontState
 	// AgreedSettings are the zero_loss settings that all running instances have in their configuration files. The field is nil while the
 	// files differ, so changing a single file has no effect.
 	AgreedSettings *Settings
-	// ClientsOnSource says that clients use the source. If they don't, no partition has to catch up before it is held. Clients come to the
-	// source either under a lift, or by a planned switch, which leaves no records uncopied.
+	// ClientsOnSource says that clients use the source. If it is false, the hold can begin at once, without waiting for the copies to catch
+	// up. That is safe because clients can arrive in only two ways: by a planned switch, which leaves no records uncopied, or with the hold
+	// lifted.
 	ClientsOnSource bool
 	// Registered maps the id of each front in either ledger to whether the front's configuration has zero_loss.
 	Registered map[string]bool
@@ -30,11 +31,11 @@ func (u UpkeepPlanner) wantedSettings() Settings {
 	return u.Journal.Settings
 }
 
-// liftsToEnd returns the lifts that may be ended. The result includes the lifts that fronts have reported in the journal, even if the
-// ledger lacks them. If two lifts are stored at once, the ledger may keep only the one with the lower number.
+// liftsToEnd returns the numbers up to which lifts may now be ended. It also considers the numbers that fronts have reported, because the
+// ledger may lack the highest one: of two concurrent lifts, the lower may overwrite the higher.
 //
-// Once the clients have left the source, even a lift with a duration may end. Otherwise the clients would be unprotected without notice
-// when they return (Z7).
+// A lift with a duration (`lockstep lift --for`) stays in force only while clients use the source. Otherwise clients that return later
+// would find the hold still lifted, without any warning (Z7).
 func (u UpkeepPlanner) liftsToEnd() Lift {
 	ended := u.Journal.EndedLifts
 	if u.LedgerSettings != nil {
@@ -46,11 +47,13 @@ func (u UpkeepPlanner) liftsToEnd() Lift {
 	return u.Lift.Join(u.Journal.ReportedLifts)
 }
 
-// DueLedgerSettings returns the zero_loss settings that the source's ledger must contain, or nil if it must contain none. They must be
-// stored before the entry of [UpkeepPlanner.DueActivation] is written.
+// DueLedgerSettings returns the zero_loss settings that the source's ledger must contain, or nil if it must contain none. The caller must
+// store them before it puts new settings into force with [UpkeepPlanner.DueActivation]. A front that can't reach the destination has only
+// the settings in this ledger (Z5).
 func (u UpkeepPlanner) DueLedgerSettings() *LedgerSettings {
 	var settings []Settings
-	if u.AgreedSettings == nil && u.LedgerSettings != nil { // Keep the ledger's settings, which may be newer than the journal's.
+	if u.AgreedSettings == nil && u.LedgerSettings != nil {
+		// The instances' configurations differ. Keep what the ledger has, which may be newer than the settings in force.
 		settings = slices.Clone(u.LedgerSettings.Settings)
 	}
 	for _, t := range []Settings{u.Journal.Settings, u.wantedSettings()} {
@@ -68,8 +71,9 @@ func (u UpkeepPlanner) DueLedgerSettings() *LedgerSettings {
 	return NewLedgerSettings(ended, settings...)
 }
 
-// DueActivation returns the journal entry that puts zero_loss settings into force or ends a lift, or nil if no such entry is needed. If
-// clients use the source, the caller must set the entry's field Behind to the partitions that must catch up before they are held.
+// DueActivation returns an entry that puts zero_loss settings into force or ends a lift, or nil if none is needed. The caller appends the
+// entry to the zero-loss journal, a topic that all fronts read. If clients use the source, the caller must first set the field Behind. It
+// lists the partitions whose copies must catch up before fronts hold responses for them.
 func (u UpkeepPlanner) DueActivation() *Activation {
 	s := u.Journal
 	b := &Activation{
@@ -86,9 +90,9 @@ func (u UpkeepPlanner) DueActivation() *Activation {
 		b.Settings = u.LedgerSettings.Settings[0]
 	}
 
-	// The hold begins when the first partition has caught up, and s.HoldFrom is 0 until then. No partition will ever catch up if the
-	// clients have left the source, or if all partitions were deleted. A new entry that lists no partitions as behind then starts the hold
-	// at once.
+	// Normally the hold begins when the first partition's copy has caught up, and s.HoldFrom is 0 until then. If the clients have left the
+	// source, or if all partitions were deleted, no copy will ever catch up. The hold must still be in force when clients next write to the
+	// source. So a new entry starts the hold at once, by listing no partition that must catch up.
 	if !u.ClientsOnSource || s.HoldFrom == 0 {
 		behind := false
 		for _, p := range s.Each {
@@ -104,8 +108,8 @@ func (u UpkeepPlanner) DueActivation() *Activation {
 
 	switch {
 	case !u.LedgerSettings.Equal(u.DueLedgerSettings()):
-		// The source's ledger must be updated first. A front that follows the ledger's settings must never hold less than the journal
-		// requires (Z5).
+		// The settings are stored twice: in the source's ledger, and in the zero-loss journal on the destination. A front that can't reach
+		// the destination uses the ledger's settings, so these must never protect less (Z5). Wait until the ledger is updated.
 		return nil
 	case !b.Settings.Equal(s.Settings):
 		return b // The zero_loss settings change.
@@ -115,8 +119,8 @@ func (u UpkeepPlanner) DueActivation() *Activation {
 	return nil
 }
 
-// DueFrontEntries returns the journal entries about fronts that can't report their own status. withoutKey has the entries for fronts whose
-// configuration lacks zero_loss. gone has the entries for fronts that are no longer registered in a ledger.
+// DueFrontEntries returns the status entries that this instance must write on behalf of other fronts, which can't write their own. The
+// first result is for fronts whose configuration lacks zero_loss. The second is for fronts that are no longer registered in a ledger.
 func (u UpkeepPlanner) DueFrontEntries() (withoutKey, gone []Entry) {
 	s := u.Journal
 	for _, id := range slices.Sorted(maps.Keys(u.Registered)) {

@@ -8,5 +8,6 @@ const (
 	Undescribed Cause = "undescribed" // it is not known whether the destination allows unclean leader elections for the topic
 )
 
-// ConcernsCopy reports whether c is NotMirrored, Unclean or Undescribed.
+// ConcernsCopy reports whether c is a problem with the topic's copy on the destination: the topic is not being mirrored, or an unclean
+// leader election can't be ruled out there.
 func (c Cause) ConcernsCopy() bool { return c == NotMirrored || c == Unclean || c == Undescribed }

@@ -9,10 +9,12 @@
 //     partition is copied.
 //   - A front holds a response until the reported progress includes the response's records (hold.go). Each front reports in a [FrontStatus]
 //     how far it has read the journal.
-//   - Fronts that can't read the journal agree on a log's end offset through the source's ledger (front_bound.go).
+//   - Fronts show consumers the end of the copy as the end of the log, and that offset must never go back. If the journal can't be read,
+//     fronts agree on the offset through the source's ledger (front_bound.go).
 //   - A lift suspends the hold. Lifts are stored in the source's ledger, because the destination may be unreachable. An [Activation] ends a
-//     lift, and each partition is held again once its copy has caught up (begin_protection.go).
+//     lift. Fronts then hold a partition's responses again once its copy has caught up (begin_protection.go).
 //   - report.go decides which topics are protected, and what a failover has lost.
-//   - Fronts record each transaction's offsets, its EndTxn request and its outcome (txn.go). Owners use these entries to decide which
-//     records to show and to keep (txn_owner.go). A failover makes the journal ignore further entries about transactions (txn_report.go).
+//   - Fronts record each transaction's offsets, its EndTxn request and its outcome (txn.go). These entries determine when consumers of the
+//     copy see a transaction, and whether a failover keeps it (txn_owner.go). After a failover, further entries about transactions are
+//     ignored (txn_report.go).
 package zeroloss

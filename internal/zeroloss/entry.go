@@ -16,27 +16,31 @@ type Entry struct {
 	// Drop lists topics that are to be removed from the journal's state. Such a topic has been deleted from both clusters, or has moved to
 	// the destination with its wave.
 	Drop []string `json:"drop,omitempty"`
-	// Close invalidates every [Takeover], so that all later progress reports are ignored. A failover sets Close before it reports what was
-	// lost, so that fronts release no further records afterwards.
+	// Close makes fronts ignore the further progress reports of every instance that mirrors a partition now, by invalidating each
+	// [Takeover]. A failover sets Close before it works out what was lost, so that fronts acknowledge and show no further records
+	// afterwards.
 	Close bool `json:"close,omitempty"`
 
 	// The following fields are for zero_loss.transactions.
 	Step   *TxnStep `json:"step,omitempty"`
 	Forget *Forget  `json:"forget,omitempty"`
 	Seal   *Seal    `json:"seal,omitempty"`
-	// Unseal makes the journal accept entries about transactions again after a failover. The value is the sequence number of the switch's
-	// state in the destination's ledger. It ends every [Seal] with a lower number.
+	// Unseal undoes a [Seal], the entry by which a failover makes the journal ignore entries about transactions. Unseal is written once the
+	// clients are back on the source. Its value is the current sequence number of the switch state in the destination's ledger, and only a
+	// Seal with a lower number is undone.
 	Unseal int64 `json:"open,omitempty"`
-	// TxnsProtectedFrom is a journal position at which all fronts held all topics. The transactions that were open at that position have
-	// ended, and the destination has their markers and offsets.
+	// TxnsProtectedFrom declares that transactions are protected from the given position in the journal. At that position, every front was
+	// holding the responses for every topic. The transactions that were open then have ended, and the destination has their markers and
+	// offsets.
 	TxnsProtectedFrom int64 `json:"exact,omitempty"`
 }
 
 // Takeover is the zero-loss journal entry by which an instance announces that it mirrors a partition from now on. Fronts ignore all later
 // progress reports of the instances that mirrored the partition before.
 //
-// The instance writes its Takeover before it reads where the copy ends. The previous instance may only have been frozen, and may still
-// append a batch after that end. Such a batch is hidden from clients, so it must not be reported as copied.
+// The previous instance might still be alive, and append a batch after the new instance has looked up where the copy ends. Such a batch is
+// hidden from clients, so it must not count as copied. The new instance therefore writes its Takeover first, and looks up the end
+// afterwards.
 type Takeover struct {
 	Topic     string `json:"t"`
 	Partition int32  `json:"p"`
@@ -57,20 +61,21 @@ type Progress struct {
 	Safe int64 `json:"safe"`
 	// Stable is the offset below which every transaction has its commit or abort marker copied too, at an offset below Safe.
 	Stable int64 `json:"stable"`
-	// ComparedAt is the journal position that the instance had read before it requested the source's end offset. The copy has reached that
-	// end offset since.
+	// ComparedAt says how recently the copy has caught up with the source, as a position in the journal. The instance first read the
+	// journal up to this position, and then looked up the source's end offset. The copy has now reached that offset.
 	ComparedAt int64 `json:"upto,omitempty"`
-	// Headers has the headers of idempotent producers' batches. They are sent in a separate Progress without offsets. Such a Progress has
-	// no effect on earlier releases, which don't have this field.
+	// Headers has the headers of idempotent producers' batches, so that a producer's retry can be recognised after a failover. A Progress
+	// with Headers has no offsets. Earlier Lockstep releases lack this field, so such a Progress has no effect on them.
 	Headers *Headers `json:"headers,omitempty"`
 }
 
-// FrontStatus is a front's report about itself in the zero-loss journal: how far the front has read the journal, and which uncopied records
-// it has released. Instances use these reports to decide whether topics are protected, and what a failover has lost.
+// FrontStatus is a front's report about itself in the zero-loss journal. It says how far the front has read the journal, and which records
+// the front has acknowledged or shown to clients before they were copied. Instances use these reports to decide whether topics are
+// protected, and what a failover has lost.
 type FrontStatus struct {
 	Front string `json:"front"` // the instance's id
-	// Process is an id that changes whenever the front forgets which records it has released. Process is empty if another instance has
-	// written the status on the front's behalf.
+	// Process is a random id that changes whenever the front forgets which records it has acknowledged or shown, as in a restart. Process
+	// is empty if another instance has written the status on the front's behalf.
 	Process string `json:"process,omitempty"`
 	// Seen is how far the front has read the journal. From this position on, the front holds all responses that the journal requires it to
 	// hold.
@@ -78,13 +83,13 @@ type FrontStatus struct {
 	Lift Lift  `json:"lift,omitzero"` // the lifts that the front has read
 	// ReleasedUncopied says that the front has acknowledged or shown records that are not copied yet.
 	ReleasedUncopied bool `json:"owes,omitempty"`
-	// WithoutKey says that the front's configuration lacks zero_loss, so the front may hold no responses at all.
+	// WithoutKey says that the front's configuration lacks zero_loss, so the front can't be relied on to hold any response.
 	WithoutKey bool `json:"loose,omitempty"`
 	// Acks0 lists the clients that have recently written through the front with acks=0, sorted. The list is only for information.
 	Acks0 []Acks0Client `json:"acks0,omitempty"`
 
-	// FailoverClaim is the sequence number of the `switch --lost` that the front has followed, or 0. If it is set, the front releases no
-	// more uncopied records, and the fields below are complete.
+	// FailoverClaim is the sequence number of a `switch --lost` that the front has found in a ledger, or 0. If it is set, the front has
+	// stopped acknowledging and showing uncopied records. Released and KnownFronts are then filled in.
 	FailoverClaim int64 `json:"final,omitempty"`
 	// Released has, for each partition, the offset up to which the front has acknowledged or shown records before they were copied.
 	Released Offsets `json:"released,omitempty"`
@@ -92,7 +97,7 @@ type FrontStatus struct {
 	KnownFronts []string `json:"knows,omitempty"`
 }
 
-// Offsets maps a topic and a partition number to an offset, such as the offset up to which a front has released records.
+// Offsets maps a topic and a partition number to an offset, such as the offset up to which a front has acknowledged writes.
 type Offsets map[string]map[int32]int64
 
 // Raise makes a partition's offset at least n.
@@ -103,18 +108,20 @@ func (o Offsets) Raise(k partkey.Key, n int64) {
 	o[k.Topic][k.Partition] = max(o[k.Topic][k.Partition], n)
 }
 
-// Activation is the zero-loss journal entry that puts zero_loss settings into force, or ends a lift. It also lists the partitions that must
-// catch up before fronts hold their responses.
+// Activation is the message that puts zero_loss settings into force at all fronts, or ends a lift. It is written to the zero-loss journal,
+// a topic that all fronts read. It also lists the partitions whose copies must catch up before fronts begin to hold clients' responses for
+// them.
 type Activation struct {
 	// Replaces is the journal position of the previous Activation. The entry is ignored unless that one is still in force.
 	Replaces int64    `json:"after"`
 	Settings Settings `json:"terms"`
 	Lift     Lift     `json:"lift,omitzero"`
-	// AllTopics starts the hold over, so that Behind applies to all topics. Otherwise Behind applies only to the topics that the previous
-	// settings didn't protect.
+	// AllTopics makes the hold begin anew for every topic, as after a lift. Behind then applies to all topics. Otherwise Behind applies
+	// only to the topics that the previous settings didn't protect.
 	AllTopics bool `json:"anew,omitempty"`
-	// Behind has the number of partitions of each topic that clients may have written to without a hold. Such a partition is held only once
-	// its copy has caught up, because its producers would otherwise be blocked until then. All other partitions are held at once.
+	// Behind lists the topics that clients may have written to without the hold, each with its partition count. Fronts hold responses for a
+	// partition of these topics only once its copy has caught up. Otherwise its producers would be blocked until then. For all other
+	// partitions, the hold begins at once.
 	Behind map[string]int32 `json:"behind,omitempty"`
 	Fronts []string         `json:"fronts,omitempty"` // the fronts that may have served clients while the hold was not in force
 }

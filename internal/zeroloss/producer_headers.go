@@ -16,7 +16,7 @@ import (
 // Headers contains the headers of idempotent producers' batches for one partition. They are written to the zero-loss journal before the
 // batches are copied, so that a producer's retry can be recognised after a failover.
 type Headers struct {
-	History string `json:"history"` // the id of the log's history, as in a [Takeover]
+	History string `json:"history"` // an id that changes when the partition's copy is truncated or started over
 	producers.HeaderUpdate
 }
 
@@ -37,8 +37,8 @@ func (w *RecentProducers) Valid() bool {
 }
 
 const (
-	// maxRecentProducers limits the number of producers that the state keeps, and so the size of a snapshot. Producers whose last batch may
-	// still be held are kept in addition.
+	// maxRecentProducers limits the number of producers whose batch headers a [State] keeps, so that its snapshots stay small. A producer
+	// whose last batch is not copied yet doesn't count towards the limit, and is never removed.
 	maxRecentProducers = 5000
 	// pruneEvery is how many journal positions pass before the producers are counted again, and reduced to maxRecentProducers.
 	pruneEvery = 1000
@@ -54,8 +54,8 @@ func (s *State) SavedHeaders(k partkey.Key, history string) producers.Set {
 	return all
 }
 
-// applyHeaders stores the batch headers of m in p. It also accepts headers from an instance that no longer mirrors the partition, because
-// that instance's batch may be appended before its successor reads the log. Such headers never replace stored ones.
+// applyHeaders stores the batch headers of m in p. It also accepts headers from an instance that no longer mirrors the partition, but these
+// never replace stored ones. A batch of that instance may still become part of the copy, and its producer's retry must then be recognised.
 func (s *State) applyHeaders(p *CopyState, m Progress) {
 	h := m.Headers
 	if h.History != p.History || h.Producers.Validate() != nil {
@@ -78,8 +78,8 @@ func (s *State) applyHeaders(p *CopyState, m Progress) {
 	}
 }
 
-// pruneProducers removes the producers that exceed maxRecentProducers. It first removes those that have been idle longest, because they are
-// the most likely to have received their responses.
+// pruneProducers reduces the number of remembered producers to maxRecentProducers. It removes those that have been idle longest. They have
+// most likely received their acknowledgements, and so won't retry a batch.
 func (s *State) pruneProducers() {
 	type writer struct {
 		of        *RecentProducers
@@ -107,7 +107,8 @@ func (s *State) pruneProducers() {
 	slices.SortFunc(acknowledged, func(a, b writer) int { return cmp.Compare(b.heard, a.heard) })
 	for _, w := range acknowledged {
 		if w.heard <= acknowledged[maxRecentProducers].heard {
-			// Producers with the same position are removed together, so that every reader of the journal removes the same ones.
+			// Producers whose last headers came in the same journal record are removed together. So every instance removes the same ones,
+			// whatever order the sort gives them.
 			delete(w.of.Producers, w.id)
 			delete(w.of.LastWrite, w.id)
 		}

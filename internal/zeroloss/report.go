@@ -16,17 +16,18 @@ type Cause string
 
 // These causes apply to topics.
 const (
-	Lifted            Cause = "lifted"       // the hold is lifted
-	Behind            Cause = "behind"       // the copy has not caught up since the hold began
-	NoKey             Cause = "no_key"       // a front's configuration lacks zero_loss
-	Unconfirmed       Cause = "unconfirmed"  // a front has not confirmed that it holds the topic's responses
-	Acks1             Cause = "acks_1"       // a front is not known to hold the responses to writes with acks=1
-	LiftUnreadable    Cause = "garbled"      // a ledger entry that may contain a lift can't be read
-	JournalUnreadable Cause = "unread"       // the zero-loss journal can't be read
-	SourceUnreadable  Cause = "unheard"      // the source's ledger can't be read, so a lift may have been missed
-	NotBegun          Cause = "not_begun"    // the zero_loss settings are not in force yet
-	MayGoOn           Cause = "may_go_on"    // a front that has not reported may have lifted the hold by itself (go_on)
-	NotKept           Cause = "not_complete" // the partition has not failed over, or its copy lacks older records
+	Lifted            Cause = "lifted"      // the hold is lifted
+	Behind            Cause = "behind"      // the copy has not caught up since the hold began
+	NoKey             Cause = "no_key"      // a front's configuration lacks zero_loss
+	Unconfirmed       Cause = "unconfirmed" // a front has not confirmed that it holds the topic's responses
+	Acks1             Cause = "acks_1"      // a front is not known to hold the responses to writes with acks=1
+	LiftUnreadable    Cause = "garbled"     // a ledger entry that may contain a lift can't be read
+	JournalUnreadable Cause = "unread"      // the zero-loss journal can't be read
+	SourceUnreadable  Cause = "unheard"     // the source's ledger can't be read, so a lift may have been missed
+	NotBegun          Cause = "not_begun"   // the zero_loss settings are not in force yet
+	MayGoOn           Cause = "may_go_on"   // a front that has not reported may have lifted the hold by itself (go_on)
+	// a partition's loss can't be determined, because it has not failed over or its copy lacks older records
+	NotKept Cause = "not_complete"
 )
 
 // TopicProtection says whether zero_loss protects one topic, and if not, why not. It appears in the status and in a failover's report. The
@@ -38,25 +39,25 @@ type TopicProtection struct {
 	Front     string `json:"instance,omitempty"` // the id of the front that the cause is about, if any
 }
 
-// LedgerFacts is the data from the two clusters' ledgers that is needed, in addition to the zero-loss journal, to decide whether topics are
-// protected. It includes the lifts and the registered fronts.
+// LedgerFacts is what the two clusters' ledgers say about the hold: chiefly whether it was lifted, and which fronts exist. A [State] needs
+// these facts to decide whether zero_loss protects a topic.
 type LedgerFacts struct {
 	Lift             Lift            // the lifts in the source's ledger, as last read
 	Registered       map[string]bool // for each front's id, whether its configuration has zero_loss
-	LiftUnreadable   bool            // an entry of the source's ledger that may contain a lift can't be read
-	WithoutAcks1Hold string          // the id of a front that may not hold the responses to acks=1, or ""
+	LiftUnreadable   bool            // the hold may be lifted, because a relevant entry in the source's ledger can't be read
+	WithoutAcks1Hold string          // the id of a front that might acknowledge acks=1 writes before they are copied, or ""
 	// PartitionCounts has the number of partitions of each topic that a failover's report must mention, even if the journal has nothing
 	// about the topic.
 	PartitionCounts map[string]int32
 }
 
-// protectionCheck decides for each partition whether it is protected, which means that the destination has all records that fronts have
-// acknowledged or shown. It contains the facts that are the same for all partitions. Its results assume that this instance has read every
-// lift that any front has read.
+// protectionCheck decides for each partition whether it is protected. Protected means that the destination has all records that fronts have
+// acknowledged to producers or shown to consumers. The fields are the facts that are the same for all partitions. If a front knows of a
+// lift that this instance has not read yet, the result may be wrong.
 type protectionCheck struct {
 	*State
-	common           TopicProtection // a cause that applies to all partitions, if there is one
-	slowestFront     string          // the front that has confirmed the lowest journal position
+	common           TopicProtection // a reason why no partition at all is protected, if there is one
+	slowestFront     string          // the front that has read the least of the zero-loss journal, according to its last status
 	minSeen          int64
 	withoutAcks1Hold string
 }
@@ -94,14 +95,16 @@ func (j protectionCheck) checkPartition(p *CopyState) TopicProtection {
 	case j.minSeen < max(j.HoldFrom, p.HoldFrom):
 		return TopicProtection{Cause: Unconfirmed, Front: j.slowestFront} // A slow front may still acknowledge records that the copy lacks.
 	case p.ComparedAt < max(j.CatchUpAfter, p.CatchUpAfter, j.Acks1GapAt, 1):
-		return TopicProtection{Cause: Behind} // The copy may still lack what fronts have released without the hold (Z6).
+		// Before the hold began, fronts may have acknowledged records that the copy still lacks (Z6).
+		return TopicProtection{Cause: Behind}
 	case j.withoutAcks1Hold != "":
 		return TopicProtection{Cause: Acks1, Front: j.withoutAcks1Hold}
 	}
 	return TopicProtection{Protected: true}
 }
 
-// Topics returns the protection of each topic that the zero_loss settings select and that has a partition in the journal, sorted by name.
+// Topics reports for each topic that the zero_loss settings select whether it is protected, and if not, why not. It omits topics of which s
+// has no partition. The result is sorted by name.
 func (s *State) Topics(o LedgerFacts) []TopicProtection {
 	j := s.newProtectionCheck(o)
 	by := map[string]TopicProtection{}
@@ -115,12 +118,12 @@ func (s *State) Topics(o LedgerFacts) []TopicProtection {
 	return slices.SortedFunc(maps.Values(by), func(a, b TopicProtection) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// KeptPartition describes what the destination has of one partition after a failover: where the copy ends, and which transactions were left
-// out. The failover's report compares this with what fronts have acknowledged or shown.
+// KeptPartition describes what the destination has of one partition after a failover: where the copy ends, and which unfinished
+// transactions the copy lacks. The failover's report compares this with the records that clients have read or had acknowledged.
 type KeptPartition struct {
 	End  int64       // the first offset that the copy lacks
 	Open []epoch.Txn // the transactions that were left out
-	Torn bool        // another transaction may have been kept only in part
+	Torn bool        // the copy might contain only a part of some transaction that is not listed in Open
 }
 
 // Loss is a range of offsets in one partition that a failover has lost, although fronts had acknowledged or shown the records. It is part
@@ -138,10 +141,11 @@ type Loss struct {
 type Report struct {
 	// Whole lists the topics of which the destination has all records that fronts have acknowledged or shown.
 	Whole []string `json:"whole"`
-	// Conditional says that Whole may be wrong if the hold was lifted on the source and the lift never reached the destination.
+	// Conditional warns that the list Whole rests on an assumption: nobody has lifted the hold since this instance last read the source's
+	// ledger.
 	Conditional bool `json:"conditional"`
-	// Undecided lists the topics in Whole that had transactions whose marker was not copied. Fronts don't hold the response to a commit, so
-	// such a transaction's commit may have been acknowledged.
+	// Undecided lists those topics in Whole that lack a transaction because its marker was not copied. Without zero_loss.transactions,
+	// fronts don't hold the response to a commit. So the producer may believe that the missing transaction has committed.
 	Undecided []string          `json:"undecided,omitempty"`
 	Lost      []Loss            `json:"lost,omitempty"`
 	Unknown   []TopicProtection `json:"unknown,omitempty"`
@@ -151,8 +155,8 @@ type Report struct {
 	Transactions *TxnReport `json:"transactions,omitempty"`
 }
 
-// AllFrontsReported reports whether every front has written its final status for a failover, which lists the offsets that the front has
-// released. claim identifies the failover.
+// AllFrontsReported reports whether every front has written its final status for a `switch --lost`. That status says which uncopied records
+// the front has acknowledged or shown. The parameter claim is the sequence number of the switch.
 func (s *State) AllFrontsReported(o LedgerFacts, claim int64) bool {
 	ids := slices.AppendSeq(slices.Collect(maps.Keys(o.Registered)), maps.Keys(s.Fronts))
 	for _, w := range s.Fronts {
@@ -163,17 +167,20 @@ func (s *State) AllFrontsReported(o LedgerFacts, claim int64) bool {
 	})
 }
 
-// Report determines what the failover that claim identifies has lost. The journal must already contain an entry with Close set, so that
-// fronts release nothing more. kept must return nil for a partition that has not failed over, or whose content is unknown.
+// Report determines what a `switch --lost` has lost. The parameter claim is the sequence number of that switch. The caller must first have
+// written [Entry].Close, so that fronts acknowledge and show no further records.
+//
+// The function kept returns what the destination has of a partition. It must return nil if the partition has not failed over, or if its
+// content is unknown.
 func (s *State) Report(o LedgerFacts, claim int64, kept func(partkey.Key) *KeptPartition) *Report {
 	r := &Report{Whole: []string{}}
 	j := s.newProtectionCheck(o)
 	allReported := s.AllFrontsReported(o, claim)
 	released := s.releasedOffsets(o, claim)
 	for _, topic := range slices.Sorted(maps.Keys(released)) {
-		// The source can't be queried. So the completeness check uses the highest offset that fronts have released as the end of each
-		// source log. x.Read, which lets the check draw a conclusion, is set only if a loss is certain or if the fronts can't have released
-		// more.
+		// The source is lost, so the end of its log is unknown. The completeness check is given a substitute: the highest offset that
+		// fronts have acknowledged or shown. The check draws a conclusion only if x.Read is set. So x.Read is set only if a loss is
+		// certain, or if no front can have gone beyond that offset.
 		numbers := slices.Sorted(maps.Keys(released[topic]))
 		parts := make([]completeness.Partition, len(numbers))
 		unknown := TopicProtection{}
@@ -188,7 +195,8 @@ func (s *State) Report(o LedgerFacts, claim int64, kept func(partkey.Key) *KeptP
 			if has != nil {
 				x.Copy = completeness.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
 			}
-			// The copy counts as having the oldest records, because kept returns nil for a copy that is known to lack them.
+			// For a copy that is known to lack old records, the function kept returns nil, which is handled below. Any other copy counts as
+			// having them.
 			x.Copy.Oldest = completeness.OldestKept
 
 			switch t := j.checkPartition(&p); {
@@ -202,7 +210,8 @@ func (s *State) Report(o LedgerFacts, claim int64, kept func(partkey.Key) *KeptP
 			case x.Copy.End < x.End:
 				x.Read = true // The copy ends below what fronts have acknowledged or shown, so the loss is certain.
 			case allReported && o.WithoutAcks1Hold == "" && p.ComparedAt >= max(s.ForgotAt, 1):
-				// Every front has reported what it has released, and no front has forgotten any of that since the copy last caught up.
+				// Every front has listed the uncopied records that it has acknowledged or shown. No such list was lost, as in a restart,
+				// since the copy last caught up. So clients got nothing beyond x.End.
 				x.Read = true
 			case !t.Protected:
 				unknown = t
@@ -215,8 +224,8 @@ func (s *State) Report(o LedgerFacts, claim int64, kept func(partkey.Key) *KeptP
 			}
 
 			if !undecided && has != nil {
-				// The failover may have kept a transaction only in part (Torn), or has left out some whose marker was not copied (Open).
-				// Their commits may have been acknowledged, so the report must name the topic even if no record below the end is missing.
+				// The copy may have only a part of a transaction (Torn), or may lack transactions whose markers were not copied (Open).
+				// Their commits may have been acknowledged. So the report must name the topic, even if nothing else is missing.
 				undecided = has.Torn || len(has.Open) > 0
 			}
 		}
@@ -240,8 +249,8 @@ func (s *State) Report(o LedgerFacts, claim int64, kept func(partkey.Key) *KeptP
 	return r
 }
 
-// releasedOffsets returns, for each partition, the offset up to which fronts may have acknowledged or shown records, as far as the journal
-// shows that.
+// releasedOffsets returns an offset for each partition. Clients may have read the records below that offset, or had them acknowledged. The
+// offset is the highest that any mirror has reported as copied, or that any front has reported as passed on to clients.
 func (s *State) releasedOffsets(o LedgerFacts, claim int64) Offsets {
 	released := Offsets{}
 	for topic, count := range o.PartitionCounts {
@@ -264,9 +273,11 @@ func (s *State) releasedOffsets(o LedgerFacts, claim int64) Offsets {
 	return released
 }
 
-// firstMissing returns the first offset that counts as lost. A transaction that the failover has left out counts as lost in two cases:
+// firstMissing returns the first offset that counts as lost. The parameter released is the offset up to which fronts have acknowledged or
+// shown records. A failover omits unfinished transactions (k.Open) from the copy. Such a transaction counts as lost if consumers may have
+// seen it end, which is so in two cases:
 //   - Its marker had been reported as copied.
-//   - The copy ends below the offset that fronts have released, so the marker may be among the missing records.
+//   - The copy ends below released, so the marker may be among the missing records.
 func (k *KeptPartition) firstMissing(p *CopyState, released int64) int64 {
 	first := k.End
 	for _, t := range k.Open {

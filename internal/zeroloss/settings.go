@@ -11,7 +11,8 @@ import (
 // Settings is a mirror's zero_loss configuration, which says which topics are protected, and how. The zero value protects no topic.
 type Settings struct {
 	// Topics, Include and Exclude are RE2 expressions that must match a whole topic name. Include and Exclude repeat the mirror's topic
-	// filter, because a response for a topic that is not mirrored would be held for ever.
+	// filter, so that only mirrored topics are protected. Otherwise fronts would wait for ever for the copy of a topic that is not
+	// mirrored.
 	Topics  []string `json:"topics,omitempty"`
 	Include []string `json:"include,omitempty"`
 	Exclude []string `json:"exclude,omitempty"`
@@ -58,9 +59,9 @@ func Select(all ...Settings) *Selection {
 	return s
 }
 
-// Coverable reports whether zero_loss settings can select a topic at all. It excludes every name that begins with "__", and not only the
-// internal topics of Kafka and Lockstep. The rule can't be relaxed, because all releases must interpret stored settings alike. Otherwise a
-// report could call a topic protected although an older front never held its responses.
+// Coverable reports whether zero_loss settings can select a topic at all. They can't if the name begins with "__", even if the topic
+// belongs to an application. The rule can't be relaxed, because all releases must interpret stored settings alike. Otherwise a new release
+// could report a topic as protected while older fronts don't hold responses for that topic.
 func Coverable(topic string) bool { return !strings.HasPrefix(topic, "__") }
 
 // Covers reports whether a topic is selected.
@@ -81,24 +82,26 @@ func (s *Selection) Covers(topic string) bool {
 	return covered
 }
 
-// Lift is a pair of counters that identify the latest lifts of the hold for one cluster's clients. Comparing the lifts that were ordered
-// with those that have ended shows whether the hold is suspended now. Both counters only grow.
+// Lift numbers the lifts of the hold, with one counter for each kind of lift. A value stands for all lifts up to its numbers, which only
+// grow. Lockstep keeps one value for the lifts that were ordered, and another for those that have ended. The hold is suspended while the
+// first value is ahead of the second.
 type Lift struct {
 	// Claim is the sequence number of the last `switch --lost`, by which an operator declared the other cluster lost.
 	Claim int64 `json:"claim,omitempty"`
-	// Auto grows with every other lift: one by `lockstep lift`, or one by a front that stops waiting, as [Settings].GoOn allows.
+	// Auto is the number of the last lift that didn't come from a switch. Such a lift comes from `lockstep lift`, or from a front whose
+	// responses have waited too long for the destination ([Settings].GoOn).
 	Auto int64 `json:"auto,omitempty"`
 }
 
-// After reports whether l includes a lift that o doesn't include.
+// After reports whether either counter of l is higher than in o, which means that l has a newer lift.
 func (l Lift) After(o Lift) bool { return l.Claim > o.Claim || l.Auto > o.Auto }
 
-// Join returns a Lift that includes the lifts of both l and o.
+// Join returns a Lift that has, for each counter, the higher value of l and o.
 func (l Lift) Join(o Lift) Lift { return Lift{max(l.Claim, o.Claim), max(l.Auto, o.Auto)} }
 
-// LedgerSettings is the copy of the zero_loss settings, and of the ended lifts, that is stored in the source's ledger. A front that starts
-// while the destination is unreachable uses it to decide which responses to hold. It always protects at least as much as the settings in
-// the destination's zero-loss journal.
+// LedgerSettings is a copy of the zero_loss settings that is stored in the source's ledger. It also says which lifts have ended. The
+// settings in force are stored on the destination, so a front that starts while the destination is unreachable uses this copy. The copy
+// always protects at least as much as the settings in force.
 type LedgerSettings struct {
 	Settings   []Settings `json:"terms"` // both the old and the new settings while they are being changed
 	EndedLifts Lift       `json:"ended"`
@@ -122,7 +125,7 @@ func NewLedgerSettings(ended Lift, settings ...Settings) *LedgerSettings {
 // Covers reports whether any of p's settings select a topic. p may be nil.
 func (p *LedgerSettings) Covers(topic string) bool { return p != nil && p.selection.Covers(topic) }
 
-// Equal reports whether p and o have the same settings and ended lifts. Both may be nil.
+// Equal reports whether the fields Settings and EndedLifts are the same in p and o. Either argument may be nil.
 func (p *LedgerSettings) Equal(o *LedgerSettings) bool {
 	if p == nil || o == nil {
 		return p == o

@@ -13,30 +13,33 @@ import (
 //
 // The zero value stands for an empty journal. A position is an offset of the journal plus one, and State uses positions in place of times.
 type State struct {
-	At            int64    `json:"at"`
-	ActivatedAt   int64    `json:"begun,omitempty"` // the position of the Activation that is in force
+	At int64 `json:"at"`
+	// the position of the last entry that put zero_loss settings into force or ended a lift
+	ActivatedAt   int64    `json:"begun,omitempty"`
 	Settings      Settings `json:"terms"`
 	EndedLifts    Lift     `json:"ended,omitzero"` // the lifts that an Activation has ended
 	ReportedLifts Lift     `json:"heard,omitzero"` // the lifts that fronts have reported
-	// HoldFrom is the journal position from which fronts hold all partitions that don't have to catch up first. It is 0 until one partition
-	// has caught up, because writes to new topics must not wait for a mirror that isn't running.
+	// HoldFrom is the journal position at which the hold began. The hold doesn't apply to partitions whose copies are still catching up.
+	// HoldFrom is 0 until the first copy has caught up, which shows that the mirror is running. Otherwise writes to new topics could wait
+	// for a mirror that isn't running.
 	HoldFrom int64 `json:"from,omitempty"`
 	// HoldExtendedAt is the journal position at which fronts were last required to hold more partitions.
 	HoldExtendedAt int64 `json:"changed,omitempty"`
-	// CatchUpAfter is the journal position at which a front last began to hold all partitions. Any end offset that is read from the source
-	// after this position includes the records that the front had released without the hold.
+	// CatchUpAfter is the journal position at which a front last began to hold responses. Until then, that front may have acknowledged
+	// uncopied records. So each copy must catch up with the source after this position before it counts as protected.
 	CatchUpAfter int64 `json:"need,omitempty"`
-	// ForgotAt is the last journal position at which knowledge of released records was lost, as when a front restarts. No running process
-	// knows everything that fronts released before this position.
+	// ForgotAt is the last journal position at which a front may have forgotten which uncopied records it had acknowledged or shown, as in
+	// a restart. The fronts' lists of such records are complete only from this position on.
 	ForgotAt int64 `json:"forgot,omitempty"`
-	// Acks1GapAt is like ForgotAt, but only for fronts that may have responded to writes with acks=1 without holding them. Acks1GapAt is
-	// never above ForgotAt. So even an earlier release, which has only ForgotAt, compares its copies with the source after this position.
+	// Acks1GapAt is the last journal position at which a front was replaced that might have acknowledged acks=1 writes before they were
+	// copied. Each copy must catch up with the source after this position. Older Lockstep versions lack the field, but catch up after
+	// ForgotAt, which is never lower.
 	Acks1GapAt int64 `json:"weak,omitempty"`
-	// ControlEntryAt is the position of the last entry that was neither a progress report nor a step of a transaction. Such an entry may
-	// give the mirroring instances work other than copying.
+	// ControlEntryAt is the position of the last entry that was not routine. Routine entries are progress reports and the events of
+	// transactions. Other entries may require the mirror to act, for example to look for a new partition.
 	ControlEntryAt int64 `json:"stirred,omitempty"`
 
-	// PrunedAt is the journal position at which the recent producers of all partitions were last counted and pruned.
+	// PrunedAt is the journal position at which the batch headers of idle producers were last checked for removal (see pruneProducers).
 	PrunedAt int64 `json:"thinned,omitempty"`
 
 	Parts  map[string]map[int32]*CopyState `json:"parts,omitempty"`
@@ -44,12 +47,14 @@ type State struct {
 
 	Producers map[string]*ProducerTxns `json:"producers,omitempty"` // by transactional id
 	Groups    map[string][]GroupOffset `json:"groups,omitempty"`    // the offsets that transactions have committed, by group
-	// Forgotten is the highest ChangedAt of all producers that have been removed from Producers.
+	// Forgotten is the journal position of the newest entry about any producer that has since been removed from Producers. A delayed entry
+	// about an unknown producer is ignored if its writer had not read that far.
 	Forgotten int64 `json:"forgotten,omitempty"`
 	// the journal position from which transactions are protected; see [Entry]
 	TxnsProtectedFrom int64 `json:"exact,omitempty"`
-	// Sealed is the sequence number of the failover that has sealed the journal, or 0. While the journal is sealed, entries about
-	// transactions are ignored. Unsealed is the sequence number of the switch's state that last ended a seal.
+	// Sealed is above 0 once a failover has sealed the journal, which means that later entries about transactions are ignored. The field
+	// Unsealed is set when the clients return and the seal is removed. Each value is the sequence number that the switch state had in the
+	// destination's ledger at that moment.
 	Sealed   int64 `json:"sealed,omitempty"`
 	Unsealed int64 `json:"opened,omitempty"`
 	// ProtectedAtSeal says that transactions were protected when a failover froze their outcomes in the journal (see [Seal]). If they were
@@ -59,27 +64,31 @@ type State struct {
 	selection *Selection
 }
 
-// CopyState is what the zero-loss journal says about one partition's copy: how far it has come, which instance's reports are valid, and
-// whether it must still catch up. Fronts use it to decide which of the partition's responses they may release.
+// CopyState is what all instances know about one partition's copy: how far it has come, which instance mirrors it, and whether it must
+// still catch up. Fronts use it to decide which of the partition's held responses they may send.
 type CopyState struct {
 	Token   uint64 `json:"token,omitempty"` // the token of the valid Takeover, or 0
 	History string `json:"history,omitempty"`
-	// Safe and Stable are the offsets reported by the instance that mirrors the partition now. MaxSafe and MaxStable are the highest that
-	// any instance has reported under the same History.
+	// Safe is the offset below which all records are copied. Below Stable, all transactions have their markers copied too. Both offsets
+	// come from the instance that mirrors the partition now. MaxSafe and MaxStable are the highest values that any instance has reported
+	// since the copy was last truncated or started over.
 	Safe      int64 `json:"safe,omitempty"`
 	Stable    int64 `json:"stable,omitempty"`
 	MaxSafe   int64 `json:"mostSafe,omitempty"`
 	MaxStable int64 `json:"mostStable,omitempty"`
-	// ComparedAt is a journal position, or 0. The copy has reached an end offset that the source had after this position.
+	// ComparedAt says when the copy last caught up with the source, or is 0 if it never has. The time is given as a position in the
+	// journal. The copy has every record that the source had when the journal reached that position.
 	ComparedAt         int64 `json:"upto,omitempty"`
 	SafeChangedAt      int64 `json:"moved,omitempty"` // the journal position at which Safe last changed
 	CompareRequestedAt int64 `json:"asked,omitempty"`
 
-	RecentProducers *RecentProducers `json:"writers,omitempty"` // the batch headers that were saved under the current History
+	// the headers of idempotent producers' last batches, for recognising their retries after a failover
+	RecentProducers *RecentProducers `json:"writers,omitempty"`
 
 	Behind bool `json:"behind,omitempty"` // the copy must catch up before fronts hold the partition
-	// HoldFrom and CatchUpAfter mean the same as in [State], but only for this partition. They matter if this partition has caught up after
-	// the hold had begun for others.
+	// HoldFrom and CatchUpAfter are journal positions, for a partition whose copy had to catch up before its hold could begin. HoldFrom is
+	// where the hold began. CatchUpAfter is where a front last confirmed the hold, after which the copy must catch up once more to count as
+	// protected.
 	HoldFrom     int64 `json:"from,omitempty"`
 	CatchUpAfter int64 `json:"need,omitempty"`
 }
@@ -94,7 +103,7 @@ func (s *State) Restore() {
 // Covers reports whether the zero_loss settings in force select a topic.
 func (s *State) Covers(topic string) bool { return s.selection.Covers(topic) }
 
-// Part returns the state of a partition's copy, or the zero value if the journal has nothing about the partition.
+// Part returns the state of a partition's copy, or the zero value if s has nothing about the partition.
 func (s *State) Part(k partkey.Key) CopyState {
 	if p := s.Parts[k.Topic][k.Partition]; p != nil {
 		return *p
@@ -116,8 +125,9 @@ func (s *State) Each(yield func(partkey.Key, *CopyState) bool) {
 	}
 }
 
-// ComparisonDue reports whether the instance that mirrors a partition must compare its copy with the source's end offset, and report the
-// result in [Progress].ComparedAt.
+// ComparisonDue reports whether the mirror must show anew that a partition's copy has caught up with the source. That is needed at first,
+// when a front requests it, and after changes such as the end of a lift or a front's restart. The mirror then looks up the source's end
+// offset, copies up to it, and sets [Progress].ComparedAt.
 func (s *State) ComparisonDue(k partkey.Key) bool {
 	p := s.Part(k)
 	return p.ComparedAt < max(s.ActivatedAt, s.CatchUpAfter, s.ForgotAt, p.CatchUpAfter, p.CompareRequestedAt, 1)
@@ -203,8 +213,8 @@ func (s *State) applyTakeover(c *Takeover) {
 		p.RecentProducers = nil
 	}
 	if p.Token != c.Token {
-		// After a takeover, nothing counts as copied until the new instance reports its progress. If the same Takeover is appended twice,
-		// nothing changes.
+		// Another instance mirrors the partition now, and nothing counts as copied until it reports its progress. A duplicate of the same
+		// entry has the same token, and so changes nothing.
 		p.Token = c.Token
 		p.Safe = 0
 		p.Stable = 0
@@ -222,7 +232,8 @@ func (s *State) applyProgress(m Progress) {
 	case p == nil:
 		return // No instance has taken the partition over, or the partition has been dropped.
 	case p.Token != m.Token:
-		// The report comes from an instance whose takeover is no longer valid. It could include batches that are hidden from clients (Z2).
+		// The report comes from an instance that no longer mirrors the partition. Batches that such an instance still writes are hidden
+		// from clients, so they must not count as copied (Z2).
 		return
 	case m.Token == 0:
 		return // No Takeover has the token 0, so the tokens match only because the partition has no valid takeover.
@@ -238,8 +249,8 @@ func (s *State) applyProgress(m Progress) {
 	p.MaxStable = max(p.MaxStable, p.Stable)
 
 	if p.Behind && p.ComparedAt >= s.ActivatedAt && s.Covers(m.Topic) {
-		// The copy has reached an end offset that the source had after the settings were put into force. So fronts must hold the partition
-		// from now on (Z6).
+		// The partition was exempt from the hold until its copy caught up. The copy has now caught up with the source, and has done so
+		// after the current zero_loss settings came into force. So the partition's hold begins (Z6).
 		p.Behind = false
 		p.HoldFrom = s.At
 		s.HoldExtendedAt = s.At
@@ -254,8 +265,8 @@ func (s *State) applyStatus(w FrontStatus) {
 	if was == nil || was.Process != w.Process {
 		s.recordProcessChange(was)
 		if w.ReleasedUncopied {
-			// The front has released records that are not copied yet, so the copies must catch up again before they count as protected
-			// (Z6).
+			// The front has acknowledged or shown records that are not copied yet. So the copies must catch up again before they count as
+			// protected (Z6).
 			s.CatchUpAfter = s.At
 		}
 	}
@@ -269,8 +280,9 @@ func (s *State) applyStatus(w FrontStatus) {
 	s.Fronts[w.Front] = &w
 }
 
-// requireCatchUp makes partitions catch up with the source again, if a front has only just begun to hold them. The front may have released
-// uncopied records of these partitions before. was is the front's previous status, and seen is how far the front has read the journal now.
+// requireCatchUp handles a front that has just confirmed the hold for some partitions. Until now, that front may have acknowledged uncopied
+// records. So these partitions count as protected only after their copies have caught up with the source again. The parameters are the
+// front's previous status, and how far it has now read the zero-loss journal.
 func (s *State) requireCatchUp(was *FrontStatus, seen int64) {
 	newlyRead := func(at int64) bool { return was.Seen < at && at <= seen }
 	if was.WithoutKey || newlyRead(s.HoldFrom) {
@@ -306,7 +318,8 @@ func (s *State) applyActivation(b *Activation) {
 		return
 	}
 
-	// If a topic's hold begins with this entry, only this entry decides which of its partitions must catch up first.
+	// For the topics whose hold begins with this entry, clear the Behind flags that earlier entries have set. The flags are set anew from
+	// b.Behind below.
 	for k, p := range s.Each {
 		if allTopics || !before.Covers(k.Topic) {
 			p.Behind = false

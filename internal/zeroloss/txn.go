@@ -37,7 +37,8 @@ type GroupOffset struct {
 	Partition int32  `json:"p"`
 	Offset    int64  `json:"o"`
 	Metadata  string `json:"m,omitempty"`
-	// the journal position of the entry that announced the transaction's EndTxn; set once the transaction has committed
+	// Intent orders the commits. It is the position of the journal entry that a front wrote just before it forwarded the transaction's
+	// EndTxn, and is set once the transaction has committed.
 	Intent int64 `json:"intent,omitempty"`
 
 	TopicID [16]byte `json:"-"` // identifies the topic until the front has looked up its name
@@ -55,8 +56,9 @@ func (o GroupOffset) sameGroupPartition(other GroupOffset) bool {
 type TxnStep struct {
 	ID string `json:"id"` // the transactional id
 	Identity
-	// Since is how far the step's writer had read the journal before it sent its request to the source. The step is ignored if a newer
-	// entry may have overtaken it, because the step could then be applied to the producer's next transaction (Z12).
+	// Since is how far the front had read the journal when it sent its request to the source. If the journal has a later entry about the
+	// same producer, this step is ignored. The step may be delayed, and could otherwise be applied to the producer's next transaction
+	// (Z12).
 	Since int64 `json:"since"`
 
 	// Offsets are consumer offsets that the group's coordinator has accepted for the transaction.
@@ -79,8 +81,8 @@ type ProducerTxns struct {
 }
 
 // Txn is what the zero-loss journal has recorded about one transaction: its consumer offsets, its partitions and its outcome. A failover
-// uses it to keep or drop the transaction as a whole. A Txn is kept while it is in progress, while a partition's copy lacks its marker, or
-// while it is its producer's latest.
+// uses it to keep or drop the transaction as a whole. The Txn can be deleted once the transaction has ended, its markers are copied, and
+// its producer has begun another transaction.
 type Txn struct {
 	Identity
 	BeganAt   int64         `json:"began"`
@@ -90,9 +92,9 @@ type Txn struct {
 	Outcome   Outcome       `json:"outcome,omitempty"`
 }
 
-// TxnLocation identifies a transaction's records in one partition, so that they can be matched with the outcome in the zero-loss journal.
-// It consists of the partition and an offset, End, up to which the partition was copied just before the EndTxn request. The transaction is
-// the one that its producer has open at that offset.
+// TxnLocation says where one transaction lies in one partition, so that the mirror can match fetched records with the transaction's
+// recorded outcome. End is the offset up to which the partition was copied just before the EndTxn request. The transaction's records begin
+// below End, and its marker lies at or above End.
 type TxnLocation struct {
 	Topic     string `json:"t"`
 	Partition int32  `json:"p"`
@@ -107,12 +109,12 @@ func (s *State) awaitsMarker(t *Txn, c TxnLocation) bool {
 	p := s.Part(c.Key())
 	switch {
 	case p.History == "":
-		return false // No instance has taken the partition over in the journal, so there is no copy to wait for.
+		return false // No instance has begun to mirror the partition, so there is no copy to wait for.
 	case p.MaxStable >= c.End:
 		return false // All transactions below MaxStable have their markers on the destination.
 	}
-	// The copy may have reached the source's end after the EndTxn was announced, and still end below the transaction's records. Then the
-	// source has a different log now, in which the marker will never appear.
+	// Suppose that the copy has caught up with the source since the transaction's EndTxn request, but ends below the transaction's records.
+	// Then the source no longer has these records, as when the topic was created anew. The marker will never appear.
 	anotherLog := p.ComparedAt > t.Intent && p.MaxSafe < c.End
 	return !anotherLog
 }
@@ -121,8 +123,8 @@ func (s *State) awaitsAnyMarker(t *Txn) bool {
 	return slices.ContainsFunc(t.Locations, func(c TxnLocation) bool { return s.awaitsMarker(t, c) })
 }
 
-// outcomePending reports whether the source may have committed t, although a failover would leave its records out because the journal has
-// no outcome yet.
+// outcomePending reports whether t's outcome is still awaited: no outcome is recorded, and some partition's copy lacks t's marker. The
+// source may already have committed t, but a failover now would drop t's records.
 func (s *State) outcomePending(t *Txn) bool { return t.Outcome == Undecided && s.awaitsAnyMarker(t) }
 
 // undecidedTxn returns the transaction without an outcome that has the given transactional id, producer id and epoch, or nil.
@@ -148,31 +150,33 @@ func (s *State) txns(yield func(string, *Txn) bool) {
 	}
 }
 
-// Ready reports whether the journal would accept a step now. If not, the step must wait. A step that announces an EndTxn waits for two
-// things:
-//   - The progress reported for its partitions must be about the source's current logs.
-//   - Any other transaction that commits an offset for the same group and partition must have its outcome. The step's transaction may have
-//     continued from that offset (Z13).
+// Ready reports whether st, an event of a transaction, would be accepted if it were written to the zero-loss journal now. If not, the front
+// must wait. After a failover, no event is accepted. Otherwise only the event that precedes an EndTxn request (st.Intent) can have to wait,
+// for two things:
+//   - The copy of each of its partitions must have caught up with the source at least once.
+//   - If another transaction commits an offset for the same group and partition, its outcome must be recorded first. st's transaction may
+//     have begun consuming at that offset (Z13).
 func (s *State) Ready(st *TxnStep) bool {
 	if s.Sealed > 0 || !st.Intent {
-		// The first partition that fails over seals the journal. All later steps are ignored, because all partitions must use the same
-		// outcomes (Z11). Without a seal, only a step that announces an EndTxn may have to wait.
+		// Once any partition has failed over (Sealed), no more events are accepted, so that all partitions agree on which transactions have
+		// committed (Z11). Before that, only the event that precedes an EndTxn request may have to wait.
 		return s.Sealed == 0
 	}
 
 	for _, k := range st.Partitions {
 		p := s.Part(k)
-		// The partition is held if zero_loss selects it, an instance has taken it over (History is set), and it doesn't have to catch up
-		// first.
+		// Fronts hold a partition's responses if zero_loss selects it, an instance mirrors it (History is set), and its copy is not still
+		// catching up.
 		held := s.Covers(k.Topic) && p.History != "" && !p.Behind
 		if held && p.ComparedAt == 0 {
-			return false // The copy has never reached the source's end, so the reported progress may be about an earlier log.
+			// The copy has never been checked against the source's end, so its offsets may be those of an earlier topic of the same name.
+			return false
 		}
 	}
 
 	own := s.undecidedTxn(st.ID, st.Identity)
 	if own == nil || own.Intent > 0 {
-		return true // The transaction has no offsets in the journal, or an earlier attempt has already announced its EndTxn.
+		return true // The transaction commits no offsets, or this is a repeated EndTxn whose first attempt is already recorded.
 	}
 	shared := func(o GroupOffset) bool { return slices.ContainsFunc(own.Offsets, o.sameGroupPartition) }
 	for _, t := range s.txns {
@@ -183,7 +187,8 @@ func (s *State) Ready(st *TxnStep) bool {
 	return true
 }
 
-// HasStep reports whether the state contains everything that st says. at is the journal position at which st was written.
+// HasStep reports whether st, an event of a transaction, has taken effect in s. An event can be written to the zero-loss journal and still
+// be ignored. The parameter at is the position at which st was written.
 func (s *State) HasStep(st *TxnStep, at int64) bool {
 	t := s.undecidedTxn(st.ID, st.Identity)
 	switch {
@@ -200,8 +205,8 @@ func (s *State) HasStep(st *TxnStep, at int64) bool {
 	})
 }
 
-// HasNewerIntent reports whether an EndTxn of st's producer was announced in the journal after position st.Since, that is, after st's
-// request was sent to the source.
+// HasNewerIntent reports whether a producer has begun to end a transaction since the request that st records was sent to the source. Fronts
+// record each EndTxn request before they forward it, so HasNewerIntent looks for such an entry after position st.Since.
 func (s *State) HasNewerIntent(st *TxnStep) bool {
 	p := s.Producers[st.ID]
 	return p != nil && slices.ContainsFunc(p.Txns, func(t Txn) bool { return t.Intent > st.Since })
@@ -216,14 +221,16 @@ func (s *State) applyStep(st *TxnStep) {
 		s.applyOutcome(st)
 		return
 	case st.Since < s.ActivatedAt:
-		// The step's writer had not yet read the entry that put the current settings into force. That entry has dropped all undecided
-		// transactions.
+		// The zero_loss settings changed, or a lift ended, while the producer's request was under way. All undecided transactions were
+		// dropped then, so this event is ignored too.
 		return
 	case p != nil && st.Since < p.ChangedAt:
-		// Another entry for the producer has overtaken the step, so the step could wrongly be applied to the next transaction (Z12).
+		// Another entry about the producer was written while this request was under way. This event is ignored, because it could wrongly be
+		// applied to the producer's next transaction (Z12).
 		return
 	case p == nil && st.Since < s.Forgotten:
-		return // The step may have been overtaken by an entry for this producer, whom the journal has forgotten since.
+		// The producer may have been removed as idle. A newer entry about it then can't be ruled out, so this event is ignored.
+		return
 	}
 
 	p = s.touchProducer(st.ID)
@@ -236,8 +243,8 @@ func (s *State) applyStep(st *TxnStep) {
 	}
 	if st.Intent {
 		s.applyIntent(t, st.Partitions)
-		// The coordinator has shown that this transactional id has no other open transaction. So drop the id's other transactions, unless a
-		// copy still lacks their markers.
+		// A transactional id has only one open transaction at a time, so its other transactions are over. Drop them, except those whose
+		// commit or abort markers are not copied yet.
 		p.Txns = slices.DeleteFunc(p.Txns, func(o Txn) bool {
 			return (o.Identity != st.Identity || o.Outcome != Undecided) && !s.awaitsAnyMarker(&o)
 		})
@@ -255,8 +262,9 @@ func (s *State) touchProducer(id string) *ProducerTxns {
 	return s.Producers[id]
 }
 
-// applyIntent records that an EndTxn for t is about to be sent, and how far each of t's partitions is copied. It keeps the locations that
-// an earlier attempt has recorded. The earlier EndTxn may have succeeded, and the copies may already be past its markers.
+// applyIntent records that an EndTxn for t is about to be sent. It also stores how far each of t's partitions is copied, because the mirror
+// finds the transaction's records by that offset. For a repeated EndTxn, the offsets of the first attempt stay. That attempt may have
+// succeeded, so newer offsets could lie beyond the transaction's marker.
 func (s *State) applyIntent(t *Txn, partitions []partkey.Key) {
 	if t.Intent == 0 {
 		t.Intent = s.At
@@ -280,7 +288,7 @@ func (s *State) applyOutcome(st *TxnStep) {
 		t.Offsets = nil
 		s.touchProducer(st.ID)
 	case t == nil && st.Outcome == Aborted:
-		// Touching the producer makes the journal ignore delayed steps of the aborted transaction.
+		// Mark the producer as changed now, so that delayed entries about the aborted transaction are ignored.
 		p := s.touchProducer(st.ID)
 		if st.Fenced {
 			p.Txns = append(p.Txns, Txn{Identity: st.Identity, BeganAt: s.At, Outcome: Aborted})
@@ -308,16 +316,16 @@ func (s *State) storeGroupOffsets(t *Txn) {
 // Forget is the zero-loss journal entry that keeps the journal's state small. It removes the transactional producers and the consumer
 // offsets that no failover needs any more.
 type Forget struct {
-	// Producers lists transactional ids that have no open transaction. An id is not removed if it has changed after the journal position
-	// Since.
+	// Producers lists the transactional ids to remove, which have no open transaction. Since is a position in the journal. An id stays if
+	// the journal has an entry about it after that position.
 	Producers []string `json:"producers,omitempty"`
 	Since     int64    `json:"since,omitempty"`
 	// Offsets lists consumer offsets that have been replaced by commits outside of transactions.
 	Offsets []GroupOffset `json:"offsets,omitempty"`
 }
 
-// IdleProducers returns the transactional ids that have not changed after the journal position since, and whose transaction markers are all
-// copied.
+// IdleProducers returns the transactional ids that have been idle from the given position of the zero-loss journal on. An id is idle if the
+// journal has no later entry about it, and all its transaction markers are copied.
 func (s *State) IdleProducers(since int64) (ids []string) {
 	for id := range s.Producers {
 		if s.producerIdle(id, since) {
@@ -351,8 +359,8 @@ func (s *State) applyForget(f *Forget) {
 	}
 }
 
-// dropUndecidedTxns drops the transactions without an outcome when settings are put into force or a lift ends. During a lift, fronts may
-// have let these transactions end without recording it.
+// dropUndecidedTxns drops the transactions that have no recorded outcome. It is called when the zero_loss settings change or a lift ends.
+// Fronts record no outcomes during a lift, so these transactions may have ended long ago.
 func (s *State) dropUndecidedTxns() {
 	if s.Sealed > 0 && s.Settings.Transactions {
 		return
@@ -367,8 +375,9 @@ func (s *State) dropUndecidedTxns() {
 	}
 }
 
-// PendingGroups returns the groups for which a transaction without a recorded outcome commits offsets. It considers only transactions whose
-// EndTxn was announced at or before the given journal position. These groups' offsets must not be copied from the source (Z14).
+// PendingGroups returns the groups whose offsets must not be copied from the source now (Z14). A group is pending if a transaction commits
+// offsets for it, and that transaction has a recorded EndTxn request but no outcome yet. Only EndTxn requests up to the given position of
+// the zero-loss journal count.
 func (s *State) PendingGroups(before int64) map[string]bool {
 	groups := map[string]bool{}
 	for _, t := range s.txns {

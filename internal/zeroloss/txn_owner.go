@@ -7,9 +7,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// LoggedTxn is one transaction as it appears in a single partition's log: its producer, its first offset and its marker. The instance that
-// mirrors the partition looks it up in the zero-loss journal, to decide when consumers may see its records and whether a failover keeps
-// them.
+// LoggedTxn is one transaction as it appears in a single partition's log: its producer, its first offset and its marker. The mirror uses
+// these to find the outcome that a front has recorded for the transaction. That outcome decides when consumers may see the records, and
+// whether a failover keeps them.
 type LoggedTxn struct {
 	Identity
 	First       int64 // the offset of the transaction's first record that the mirror has fetched
@@ -34,7 +34,7 @@ type txnWithID struct {
 	*Txn
 }
 
-// Index returns an index of the transactions that the state contains now.
+// Index returns an index of all transactions in s, by producer id and epoch.
 func (s *State) Index() TxnIndex {
 	x := TxnIndex{s, map[Identity][]txnWithID{}}
 	for id, t := range s.txns {
@@ -43,8 +43,9 @@ func (s *State) Index() TxnIndex {
 	return x
 }
 
-// find returns the journal's entry for r. If several transactions match, find returns the oldest. A later transaction matches too if it has
-// written no record to the partition.
+// find returns the recorded transaction that corresponds to r. A transaction matches if it has r's producer id and epoch, and its
+// [TxnLocation] lies between r's first record and r's marker. The producer's next transaction can have the same location, if it has written
+// nothing to the partition. So find returns the oldest match.
 func (x TxnIndex) find(k partkey.Key, r LoggedTxn) (txnWithID, bool) {
 	for _, t := range x.by[r.Identity] {
 		for _, c := range t.Locations {
@@ -56,12 +57,12 @@ func (x TxnIndex) find(k partkey.Key, r LoggedTxn) (txnWithID, bool) {
 	return txnWithID{}, false
 }
 
-// Release decides whether consumers of the copy may see r, a transaction whose marker the mirror has fetched. They may only if free is
-// true. Otherwise the caller must append any returned step to the journal, and call Release again. So no partition shows a transaction that
-// a failover would leave out of another partition (Z11).
+// Release reports whether consumers of the copy may see r, a transaction whose marker the mirror has fetched. The transaction's outcome
+// must first be in the zero-loss journal, by which a failover keeps or drops transactions. Otherwise one partition could show a transaction
+// that a failover drops from another (Z11). If Release returns a step, the caller must append it to the journal, and call Release again.
 //
-// fresh says that the journal has been read to its end since the marker was fetched. Without fresh, a transaction that is missing from the
-// index may still have an unread entry in the journal.
+// A transaction without any entry in the journal may be shown, but only if fresh is true. The caller sets fresh if it has read the journal
+// to its end since the marker was fetched.
 func (x TxnIndex) Release(k partkey.Key, r LoggedTxn, fresh bool) (free bool, step *TxnStep) {
 	t, found := x.find(k, r)
 	// A coordinator raises the epoch when it aborts a transaction by itself, as after a timeout.
@@ -74,22 +75,22 @@ func (x TxnIndex) Release(k partkey.Key, r LoggedTxn, fresh bool) (free bool, st
 	case found:
 		return false, &TxnStep{ID: t.id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted}
 	case abortRaisesEpoch && len(all) > 0 && all[len(all)-1].Outcome == Committed:
-		// The transaction has timed out before any EndTxn, so the journal has no entry for it. The journal's last transaction with this
-		// producer id and epoch has committed. So record the abort. Otherwise, if the producer sent its commit after a failover, the front
-		// would report success (see State.FailoverOutcome).
+		// The transaction has timed out before any EndTxn, so the journal has no entry for it. The newest entry with this producer id and
+		// epoch is therefore an earlier transaction, which has committed. If the producer sent its commit after a failover, the front would
+		// find that entry and report success (see State.FailoverOutcome). So record the abort.
 		return false, &TxnStep{ID: all[0].id, Identity: r.Identity, Since: x.s.At, Outcome: Aborted, Fenced: true}
 	}
 	return fresh, nil
 }
 
-// Keeps reports whether a failover keeps r, a transaction that consumers of the copy have not seen yet. Keeping an aborted transaction
-// means keeping its offsets as a hole. A committed transaction without an entry in the journal has bypassed the fronts, and is kept because
-// of its marker.
+// Keeps reports whether a failover adds r to the destination's log. r is a transaction that consumers of the copy have not seen yet, and
+// end is the offset at which the copy ends. An aborted transaction that is kept takes up its offsets, but has no records. A committed
+// transaction that no front has recorded has bypassed the fronts, and is kept.
 //
-// end is the offset at which the partition's copy ends. The failover must have written its [Seal], and [State].ProtectedAtSeal must be set.
+// The recorded outcomes must be final: the failover must have written its [Seal], and [State].ProtectedAtSeal must be set.
 func (x TxnIndex) Keeps(k partkey.Key, r LoggedTxn, end int64) bool {
 	if r.Marker != NoMarker && r.First < x.s.Part(k).MaxStable {
-		// The instance that mirrored the partition before has already shown the transaction, and the journal may have forgotten it since.
+		// A previous mirroring instance has already let consumers see this transaction. Its entry may have been removed since.
 		return true
 	}
 
@@ -99,7 +100,7 @@ func (x TxnIndex) Keeps(k partkey.Key, r LoggedTxn, end int64) bool {
 	}
 	for _, c := range t.Locations {
 		if c.Key() == k && c.End > end {
-			// The copy ends below the offset that it had reached when the EndTxn was announced, so it may have only a part of the
+			// The copy is shorter than it was reported to be when the producer sent its EndTxn. So the copy may have only a part of the
 			// transaction.
 			return false
 		}
@@ -112,8 +113,9 @@ func (x TxnIndex) Keeps(k partkey.Key, r LoggedTxn, end int64) bool {
 	return t.Outcome == Aborted && r.Marker != NoMarker
 }
 
-// hasLaterTxn reports whether r's producer has a later transaction in the partition. If so, the failover must keep an aborted r as a hole.
-// Leaving r out would also leave out all later records of the producer.
+// hasLaterTxn reports whether r's producer has a later transaction in the partition. When a failover drops a transaction, it also drops all
+// later records of the same producer. So if there is a later transaction, an aborted r must count as kept, although r has no records to
+// show.
 func (x TxnIndex) hasLaterTxn(k partkey.Key, r LoggedTxn) bool {
 	for _, t := range x.s.txns {
 		if t.Producer == r.Producer && slices.ContainsFunc(t.Locations, func(c TxnLocation) bool { return c.Key() == k && c.End > r.Marker }) {

@@ -10,16 +10,19 @@ import (
 
 // These causes apply only to transactions.
 const (
-	EarlierTxns     Cause = "earlier"    // the destination may still lack transactions that began before the hold, or their offsets
-	NotWhole        Cause = "not_whole"  // some topic has lost records, or may have
-	FailoverDiffers Cause = "differs"    // the transactions that a partition has kept in the failover differ from the journal's outcomes
+	// some transactions began before zero_loss was in force, and the destination may still lack their records or consumer offsets
+	EarlierTxns Cause = "earlier"
+	NotWhole    Cause = "not_whole" // some topic has lost records, or may have
+	// a partition may lack a transaction that is recorded as committed, or may have one whose outcome is not recorded
+	FailoverDiffers Cause = "differs"
 	NoOffsets       Cause = "no_offsets" // a group lacks the offsets of its last transaction
 )
 
 // Seal is the entry that a failover writes to the zero-loss journal so that all later entries about transactions are ignored. All
 // partitions of the failover then agree on which transactions have committed.
 type Seal struct {
-	Seq  int64 `json:"seq"`           // the sequence number of the failover's switch state, from the destination's ledger
+	// identifies the failover: the sequence number that the destination's ledger has for the `switch`
+	Seq  int64 `json:"seq"`
 	Lift Lift  `json:"lift,omitzero"` // the lifts that the entry's writer has read
 }
 
@@ -33,8 +36,9 @@ func (s *State) applySeal(e *Seal) {
 	s.Sealed = max(s.Sealed, e.Seq)
 }
 
-// applyUnseal makes the journal accept entries about transactions again, because the clients are back on the source. seq is the sequence
-// number of the switch's state in the destination's ledger. It must be higher than that of the failover which sealed the journal.
+// applyUnseal makes s accept entries about transactions again, because the clients are back on the source. A failover had blocked such
+// entries with a [Seal]. seq is the sequence number of the switch state in the destination's ledger. If seq is not higher than the Seal's
+// number, the call changes nothing.
 func (s *State) applyUnseal(seq int64) {
 	if seq > s.Sealed {
 		s.Sealed = 0
@@ -51,8 +55,8 @@ type TxnProtection struct {
 	Front     string `json:"instance,omitempty"` // the id of the front that the cause is about, if any
 }
 
-// Transactions returns whether a failover would keep each transaction completely or not at all. It assumes that o and the journal together
-// contain every lift that any front has read.
+// Transactions reports whether transactions are protected, which means that a failover would tear none of them apart. If a front knows of a
+// lift that is in neither o nor s, the result may be wrong.
 func (s *State) Transactions(o LedgerFacts) TxnProtection {
 	switch j := s.newProtectionCheck(o); {
 	case !s.Settings.Transactions:
@@ -65,14 +69,16 @@ func (s *State) Transactions(o LedgerFacts) TxnProtection {
 	return TxnProtection{Protected: true}
 }
 
-// TxnProtectionDue reports whether an entry with TxnsProtectedFrom is needed. Before an instance writes that entry, it must check that the
-// destination has the transactions and offsets from before the hold.
+// TxnProtectionDue reports whether an instance must still declare that transactions are protected, by writing [Entry].TxnsProtectedFrom.
+// Some transactions may have begun before zero_loss was in force. The instance must first check that the destination has their records and
+// consumer offsets.
 func (s *State) TxnProtectionDue() bool {
 	return s.Settings.Transactions && s.TxnsProtectedFrom < max(s.ActivatedAt, s.CatchUpAfter, s.ForgotAt)
 }
 
-// AllHeld reports whether every front holds every topic, and the destination has all records that fronts have released earlier. A topic
-// that the source has deleted is ignored, because its copy can never catch up.
+// AllHeld reports whether the hold is fully in effect. Every front must hold the responses for every selected topic. The destination must
+// also have all records that fronts acknowledged or showed before the hold began. A topic that the source has deleted is ignored, because
+// its copy can never catch up.
 func (s *State) AllHeld(o LedgerFacts, deleted func(topic string) bool) bool {
 	j := s.newProtectionCheck(o)
 	for k, p := range s.Each {
@@ -83,9 +89,9 @@ func (s *State) AllHeld(o LedgerFacts, deleted func(topic string) bool) bool {
 	return j.common.Cause == "" && s.HoldFrom > 0 && j.minSeen >= s.HoldFrom
 }
 
-// HoldsTransactions reports whether the front must record transactions in the zero-loss journal before it responds. That is so if
-// zero_loss.transactions is in force and the hold is not lifted. A front that can't use the journal's settings follows those in the
-// source's ledger.
+// HoldsTransactions reports whether the front must record transactions on the destination before it responds. That is so if
+// zero_loss.transactions is in force and the hold is not lifted. A front that has not reached the destination yet takes the setting from
+// the source's ledger.
 func (f FrontState) HoldsTransactions() bool {
 	s := f.Journal
 	if s.Settings.Transactions && !f.Lift.After(s.EndedLifts) {
@@ -93,8 +99,8 @@ func (f FrontState) HoldsTransactions() bool {
 	}
 	switch {
 	case f.followsJournal():
-		// The journal has settings and a status from this front, so it overrides the source's ledger. The journal doesn't require recording
-		// now.
+		// The front goes by the settings on the destination alone, and these don't require it to record transactions now. The settings in
+		// the source's ledger are ignored.
 		return false
 	case f.LedgerSettings == nil || f.Lift.After(f.LedgerSettings.EndedLifts):
 		return false // The source's ledger has no zero_loss settings, or the hold is lifted.
@@ -102,21 +108,22 @@ func (f FrontState) HoldsTransactions() bool {
 	return slices.ContainsFunc(f.LedgerSettings.Settings, func(t Settings) bool { return t.Transactions })
 }
 
-// TxnReport is the part of a failover's report that tells the operator whether every transaction was kept completely or not at all.
+// TxnReport is the part of a failover's report that tells the operator whether the transactions have stayed atomic.
 type TxnReport struct {
 	// Whole says that each transaction is either complete on the destination, with its consumer offsets, or is absent and was never
 	// acknowledged as committed. If Whole is false, Cause says why this is not certain.
 	Whole bool `json:"whole"`
-	// Conditional says that Whole may be wrong if the hold was lifted on the source and the lift never reached the destination.
+	// Conditional warns that the result in the field Whole rests on an assumption: nobody has lifted the hold since this instance last read
+	// the source's ledger.
 	Conditional bool     `json:"conditional"`
 	Cause       Cause    `json:"cause,omitempty"`
 	Front       string   `json:"instance,omitempty"`
 	Groups      []string `json:"groups,omitempty"` // the groups that lack offsets, if Cause is NoOffsets
 }
 
-// ReportTransactions adds the part about transactions to r, the result of [State.Report]. The failover must already have written its
-// [Seal]. ReportTransactions checks that the partitions and the groups' offsets really match the journal, instead of assuming it.
-// groupReached reports whether a group's committed offset on the destination is at least the given one.
+// ReportTransactions fills in r.Transactions, where r is a failover's report from [State.Report]. It checks that the partitions and the
+// groups' offsets really match the transaction outcomes that fronts have recorded. The failover must already have made these outcomes
+// final, with a [Seal]. groupReached reports whether a group's committed offset on the destination is at least the given one.
 func (s *State) ReportTransactions(
 	r *Report,
 	o LedgerFacts,
@@ -154,8 +161,8 @@ func (s *State) ReportTransactions(
 	}
 }
 
-// matchesFailover reports whether the failed-over partitions contain all transactions that the journal lists as committed, and none that it
-// lists as undecided.
+// matchesFailover reports whether the failed-over partitions agree with the transaction outcomes that fronts have recorded. The partitions
+// must contain every committed transaction, and no transaction without an outcome. Aborted transactions don't matter.
 func (s *State) matchesFailover(kept func(partkey.Key) *KeptPartition) bool {
 	for k := range s.Each {
 		if has := kept(k); has == nil || has.Torn {
@@ -186,16 +193,16 @@ type FailoverOutcome uint8
 
 // These are the values of a FailoverOutcome.
 const (
-	TxnNotRecorded   FailoverOutcome = iota // the journal has no usable entry for the transaction
+	TxnNotRecorded   FailoverOutcome = iota // no usable outcome was recorded for the transaction
 	TxnKept                                 // the destination has the whole transaction
 	TxnAbsent                               // the destination has nothing of the transaction
 	TxnUncertain                            // the transaction may have been kept or left out
 	TxnJournalUnread                        // the journal has not been read yet
 )
 
-// FailoverOutcome returns what the failover has done with a producer's last transaction. ownEpoch says that no other transaction has the
-// same producer id and epoch (KIP-890). leftOut describes the transactions of this producer id and epoch that the failover has left out. It
-// has their first offsets, by partition.
+// FailoverOutcome returns whether a failover has kept a producer's last transaction. The caller sets ownEpoch if each of the producer's
+// transactions has its own epoch (KIP-890). The map leftOut lists the transactions of this producer id and epoch that the failover has
+// omitted from the copy. It gives each one's first offset, by partition.
 func (s *State) FailoverOutcome(id string, who Identity, ownEpoch bool, leftOut map[partkey.Key][]int64) FailoverOutcome {
 	if s.Sealed == 0 || !s.ProtectedAtSeal {
 		return TxnNotRecorded
@@ -217,7 +224,9 @@ func (s *State) FailoverOutcome(id string, who Identity, ownEpoch bool, leftOut 
 		return TxnAbsent
 	}
 	outcome := TxnKept
-	if !ownEpoch && s.Settings.GoOn { // With go_on, a later transaction may have passed without any journal entry.
+	if !ownEpoch && s.Settings.GoOn {
+		// The setting go_on lets fronts lift the hold by themselves. So the producer may have run a later transaction that no front has
+		// recorded.
 		outcome = TxnUncertain
 	}
 	for k, firsts := range leftOut {
@@ -225,7 +234,8 @@ func (s *State) FailoverOutcome(id string, who Identity, ownEpoch bool, leftOut 
 			i := slices.IndexFunc(all, func(t Txn) bool {
 				return slices.ContainsFunc(t.Locations, func(c TxnLocation) bool { return c.Key() == k && first < c.End })
 			})
-			if i < 0 && !ownEpoch { // The producer has begun its next transaction, and that one was left out.
+			if i < 0 && !ownEpoch {
+				// The omitted transaction is newer than all recorded ones. So it is the producer's last transaction, and the copy lacks it.
 				return TxnAbsent
 			}
 			if i >= 0 && all[i].Outcome == Committed {

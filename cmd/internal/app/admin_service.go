@@ -132,8 +132,8 @@ func (h *clusterPart) warnings() []control.Warning {
 	for _, w := range h.mirrors.manager().Warnings() {
 		out = append(out, control.Warning(w))
 	}
-	// process.replaced is set once a destination has been replaced by another cluster, or has got a new ledger. h serves one destination
-	// cluster, and warns only about that cluster.
+	// The process remembers the latest replacement of any destination cluster or ledger. These warnings are for one cluster only, so the
+	// replacement is ignored if it happened at the other cluster.
 	if e := h.process.replaced; e != nil && e.clusterName == h.name {
 		// For a limited time, the operator is warned that a different cluster is now at the destination's address. There is no warning if
 		// only the ledger is new, because the cluster is then still the same.

@@ -50,12 +50,14 @@ type Options struct {
 // app holds the running components of a Lockstep instance: the proxy, the admin server, and each destination cluster's ledger and mirrors.
 // [Run] builds a new app when a destination cluster or its ledger is replaced.
 type app struct {
-	id          string // this instance's id
-	log         *slog.Logger
-	settings    *runtimeSettings
-	process     *process
-	reg         *prometheus.Registry
-	parts       []*clusterPart // The cluster of the last part is the proxy's destination.
+	id       string // this instance's id
+	log      *slog.Logger
+	settings *runtimeSettings
+	process  *process
+	reg      *prometheus.Registry
+	// parts has one element for each cluster that this instance mirrors into. If there are two such clusters, the proxy is configured with
+	// the second as its destination.
+	parts       []*clusterPart
 	fronts      *front.Service
 	attempts    *attempt.Service
 	proxy       *proxy.Proxy

@@ -84,7 +84,8 @@ func (h *clusterPart) connect(c *config.Config) (err error) {
 	return nil
 }
 
-// assemble creates those of h's components that depend on the proxy.
+// assemble creates the mirrors into this cluster, and the services around them, such as the handler of operators' requests and the status
+// monitor. The proxy must exist already.
 func (h *clusterPart) assemble(c *config.Config) error {
 	h.newEnforcer(c)
 	first, err := h.newMirrors(c)

@@ -8,9 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// directionLogger returns the logger for mirroring from one named cluster to another. Each line states which cluster is the source and
-// which is the destination. Commands and configuration keys in the lines are reworded into the form that an installation with named
-// clusters accepts.
+// directionLogger returns the logger for mirroring from one named cluster to another. The logger adds the names of the source and the
+// destination to each line. It also adapts the commands and configuration keys that warnings suggest to named clusters. For example,
+// "source.bootstrap" becomes "cluster primary's bootstrap".
 func directionLogger(log *slog.Logger, from, to string) *slog.Logger {
 	return slog.New(rewordingHandler{log.Handler(), sites.Direction{From: from, To: to}.ForLog()}).With("source", from, "destination", to)
 }
@@ -34,7 +34,8 @@ func (e rewordedError) Unwrap() error { return e.cause }
 
 // Handle implements slog.Handler.
 func (h rewordingHandler) Handle(ctx context.Context, r slog.Record) error {
-	if r.Level < slog.LevelWarn { // Messages below the warning level suggest no commands or keys.
+	if r.Level < slog.LevelWarn {
+		// Only warnings and errors suggest commands or configuration keys, so other messages need no rewording.
 		return h.Handler.Handle(ctx, r)
 	}
 	out := slog.NewRecord(r.Time, r.Level, h.wording.Text(r.Message), r.PC)

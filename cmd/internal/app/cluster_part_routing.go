@@ -59,8 +59,9 @@ func (a *app) routes(c *config.Config) admin.Routes {
 
 func (h *clusterPart) other() *clusterPart { return h.parts[1-h.index] }
 
-// standbyPart returns the [clusterPart] of a wave's standby, the cluster that the wave's clients don't use at the moment. If wave is "", it
-// returns the part of the whole mirror's standby. That part copies the clients' topics, so it handles admin requests by default.
+// standbyPart returns the instance's components for the standby, the cluster that a wave's clients don't use at the moment. If wave is "",
+// it uses the standby of the whole mirror. The mirroring is managed at the standby, so admin requests go to these components unless they
+// name a cluster.
 func (a *app) standbyPart(wave string) *clusterPart {
 	if len(a.parts) == 1 {
 		return a.destination()
@@ -124,8 +125,11 @@ func (h *clusterPart) isGuest(c *config.Config) bool {
 	return c.Instance.Site != "" && c.Instance.Site != h.name
 }
 
-// failedOverTopics returns the topics that have failed over from h's cluster to the other cluster. It first waits until the ledger of h's
-// cluster also shows that the clients have moved. That ledger is updated separately for each wave.
+// failedOverTopics returns the topics that have failed over from this cluster to the other cluster, so that a failback can select them. It
+// finds the topics in the other cluster's ledger.
+//
+// This cluster's own ledger may still say that the clients of some wave are here. failedOverTopics then waits for that ledger to catch up,
+// or for ctx to end.
 func (h *clusterPart) failedOverTopics(ctx context.Context) (topics []string, _ error) {
 	// Sync is needed because this instance's copy of the other cluster's ledger is out of date just after an outage of the link between the
 	// sites.
@@ -134,7 +138,8 @@ func (h *clusterPart) failedOverTopics(ctx context.Context) (topics []string, _ 
 		return nil, err
 	}
 	h.view.UntilSwitch(ctx, func() bool {
-		// If the ledger of h's cluster never shows that the clients have moved, the failback refuses to truncate.
+		// Wait until this cluster's ledger shows that the clients have left. If the wait ends early, the caller's failback is still safe,
+		// because it refuses to truncate records while the ledger says that the clients are here.
 		return !slices.ContainsFunc(h.other().view.SwitchedMirrors(), func(name string) bool {
 			return h.fronts.LedgerLags(name, sites.Cluster(h.index))
 		})
@@ -147,7 +152,8 @@ func (h *clusterPart) failedOverTopics(ctx context.Context) (topics []string, _ 
 	return topics, nil
 }
 
-// failoverOffset returns the offset at which a partition failed over from h's cluster to the other cluster, or 0.
+// failoverOffset returns the offset at which a partition failed over from this cluster to the other cluster. It returns 0 if the other
+// cluster's ledger has no such offset for the partition.
 func (h *clusterPart) failoverOffset(topic string, partition int32) int64 {
 	if p := h.other().view.Partition(topic, partition); p != nil && p.Record != nil && p.Record.Left != nil {
 		return max(p.Record.Left.Offset, 0)
@@ -171,9 +177,11 @@ func (h *clusterPart) drainFunc(c *config.Config) func(context.Context) error {
 	return h.proxy.Drain
 }
 
-// sourceAccess returns the network, client options and security settings for connecting to a mirror's source. At two sites, the source's
-// topics may themselves be copies, which only the proxy shows as clients see them. So the source is then read through this instance's
-// proxy.
+// sourceAccess returns the network, client options and security settings for connecting to a mirror's source.
+//
+// In an installation with two sites, a topic on the source may itself be a former copy. Its brokers then use different offsets from those
+// that clients see, and Lockstep's proxy translates between the two. The mirror needs the clients' offsets, so it reads the source through
+// the proxy in this process.
 func (h *clusterPart) sourceAccess(m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Security, error) {
 	on, s := h.process.net, m.Source
 	if len(h.parts) == 2 {

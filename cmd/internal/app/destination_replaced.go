@@ -17,8 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// An app's ledger, topic ids, producer ids and group membership all belong to one destination cluster. When a different cluster responds at
-// the same address, the app ends, and Run builds a new app on the same listening sockets.
+// These constants control the check for a replaced destination: a different cluster that responds at the same address. An instance's
+// ledger, topic ids, producer ids and group membership are valid only for the old cluster. So [Run] then rebuilds the instance's
+// components, and keeps only the process's own state, such as the listening sockets.
 
 const (
 	destinationCheckInterval = time.Second
@@ -78,8 +79,9 @@ func (h *clusterPart) watchDestination(ctx context.Context) error {
 		switch {
 		case err != nil: // The ledger's reader already reports an unreachable destination.
 		case known == clusterIdentity{}:
-			// The ledger's topic id is taken from this instance's copy of the ledger, and not from the Metadata response. The cluster may
-			// already have been replaced since that copy was read.
+			// This is the first response, so remember the cluster's identity for later comparisons. The cluster may already have been
+			// replaced since this instance read the ledger. To detect that too, take the topic id of the ledger that was read, and not the
+			// id in the response.
 			known = clusterIdentity{cluster: now.cluster, hasLedger: true, ledger: h.view.TopicID()}
 			topics.update(h.view)
 		case now == known:
@@ -111,9 +113,9 @@ func (h *clusterPart) watchDestination(ctx context.Context) error {
 	return nil
 }
 
-// ledgerGoneBeforeRead waits for the first full read of the ledger, and reports whether the ledger's topic was deleted before that read
-// finished. The instance's copy of the ledger would then never become ready. No client has been served from that copy, and it is too
-// incomplete to be worth keeping.
+// ledgerGoneBeforeRead waits until this instance has read the ledger to its end for the first time. It returns true if the ledger's topic
+// is deleted before then, so that the read can never finish. The caller can then discard the incomplete copy of the ledger, because no
+// client has been served from it.
 func (h *clusterPart) ledgerGoneBeforeRead(ctx context.Context) bool {
 	for checks := 0; checks < replacedThreshold; {
 		brief, cancel := context.WithTimeout(ctx, destinationCheckInterval)
@@ -162,9 +164,11 @@ func (h *clusterPart) ledgerName(ctx context.Context) (string, error) {
 	return cmp.Or(name, h.view.Name()), err
 }
 
-// mirrorTopicRemains reports whether the cluster may still have one of the known mirrored topics. In that case only the ledger was lost,
-// and Lockstep must keep its copy of the ledger in memory. Without that copy, clients would see the broker's own offsets for the topic
-// instead of the source's.
+// mirrorTopicRemains reports whether the destination may still have one of the mirrored topics, whose topic ids are in ids. It is called
+// when the ledger's topic has vanished or has a new id.
+//
+// If no mirrored topic remains, the whole cluster was replaced. If one remains, only the ledger was lost, and Lockstep must keep its copy
+// of the ledger in memory. Without that copy, clients would see the broker's own offsets for the topic instead of the source's.
 func (h *clusterPart) mirrorTopicRemains(ctx context.Context, now clusterIdentity, ids map[string]ledger.ID) bool {
 	md, err := h.metadata(ctx, append(slices.Collect(maps.Keys(h.view.Topics())), h.view.Name())...)
 	return err != nil || slices.ContainsFunc(md.Topics.Sorted(), func(t kadm.TopicDetail) bool {
@@ -175,7 +179,9 @@ func (h *clusterPart) mirrorTopicRemains(ctx context.Context, now clusterIdentit
 			return false
 		}
 		was, ok := ids[t.Topic]
-		if !ok { // The topic's id is not in ids, because the topic was added to the old or the new ledger after the last check.
+		if !ok {
+			// The topic was registered in the ledger after ids was collected, so there is no id to compare. It may have been registered
+			// before or after the ledger's topic was replaced.
 			return !now.hasLedger || h.hasLostPartitionState(t.Topic) || !h.view.Fresh()
 		}
 		return was.IsZero() || was == ledger.ID(t.ID)

@@ -15,9 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// frontSource holds the settings and TLS files with which a front connects to its mirror's source cluster. A configuration reload can
-// change these files, but the list of file watchers is fixed at startup. So frontSource is itself a [tlsconf.Reloader], which reloads
-// whichever files are currently in use.
+// frontSource holds the settings and TLS files with which a front connects to its mirror's source cluster. It is a [tlsconf.Reloader] that
+// rereads whichever TLS files are currently configured. The files can't be watched directly, because a configuration reload can change
+// their paths, and the list of file watchers is fixed at startup.
 type frontSource struct {
 	net    network.Net
 	mirror string
@@ -79,8 +79,8 @@ func (a *app) reloadFronts(c *config.Config) error {
 	return errs
 }
 
-// load reads the TLS and login files for a mirror's source, and passes the resulting connection settings to use. Clients' connections never
-// carry Lockstep's own certificate or login (W14).
+// load reads the TLS and login files for a mirror's source, and calls use(settings) with the resulting connection settings. In these
+// settings, clients' connections never carry Lockstep's own certificate or login (W14).
 func (f *frontSource) load(c *config.Config, m *config.Mirror, use func(proxy.Source) error) error {
 	opts, own, err := brokerlogin.Source(f.net, m.Source)
 	if err != nil {

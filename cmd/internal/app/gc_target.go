@@ -21,7 +21,9 @@ const (
 	gcTuneInterval        = 250 * time.Millisecond
 )
 
-// tuneGC adjusts the garbage collector's target to the number of partitions and to recent commands in the ledger, until ctx ends.
+// tuneGC adjusts the garbage collector's target until ctx ends. It lowers the target while the ledger has many partitions, to save memory.
+// After an operator's command, such as a failover, it restores the default for a while, because extra collections would slow the command
+// down.
 func tuneGC(ctx context.Context, view *ledger.View, set func(percent int)) {
 	feed := view.NewChangeFeed()
 	defer feed.Close()

@@ -34,8 +34,9 @@ type unsafeLedgerConfig struct {
 	err error
 }
 
-// errTrimmed means that retention has already deleted ledger entries. Lockstep then leaves the ledger topic's wrong configs in place on
-// purpose. An instance refuses to start with these configs, and would otherwise serve clients from an incomplete ledger.
+// errTrimmed means that the ledger's topic has a wrong config, such as cleanup.policy=delete, and has already lost entries. Lockstep
+// doesn't correct the config then, because the wrong config keeps instances from starting. With a corrected config, an instance would start
+// and serve clients from an incomplete ledger.
 var errTrimmed = errors.New("the destination has already deleted entries")
 
 // repairLedgerConfig restores the required configs of the ledger's topic if they are wrong, and returns what it found. It returns nil if
@@ -105,9 +106,11 @@ func (h *clusterPart) alterLedgerConfig(ctx context.Context, name string, change
 
 var errNotAltered = errors.New("the destination refuses the change")
 
-// tolerateUnsafeConfig returns nil if the instance may start although ledger.EnsureTopic has rejected the existing ledger topic. rejection
-// is EnsureTopic's error. If only the topic's configs are wrong and no entry has been lost, the instance starts, so that clients have a
-// proxy.
+// tolerateUnsafeConfig decides whether the instance may start although ledger.EnsureTopic has found a fault in the existing ledger topic.
+// rejection is EnsureTopic's error.
+//
+// If the fault is only a wrong config, such as cleanup.policy=delete, and no entry has been lost yet, tolerateUnsafeConfig tries to correct
+// the config and returns nil. Refusing to start would leave the clients without a proxy.
 func (h *clusterPart) tolerateUnsafeConfig(ctx context.Context, rejection error) error {
 	wrong, _ := errors.AsType[*ledger.TopicError](rejection)
 	switch w := h.repairLedgerConfig(ctx); {
@@ -136,7 +139,7 @@ func (p *ledgerConfigCheck) trouble() *verdict.Trouble {
 		return nil // The configs were never found wrong, or an operator has corrected them.
 	}
 	if w.err == nil && time.Since(w.at) > verdict.IncidentLife {
-		return nil // The configs were set back so long ago that the warning has expired.
+		return nil // Lockstep corrected the configs long ago, and no longer warns about the incident.
 	}
 
 	tool := problem.Tool("kafka-configs.sh --bootstrap-server DESTINATION:9092 --topic", w.topic)

@@ -115,8 +115,9 @@ func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.S
 		return out, err
 	}
 	if l.TLS.ClientAuth != config.ClientAuthRequired {
-		// The warning uses this placeholder if the destination has no TLS. The certificate is then used only for a front's connections to
-		// the source.
+		// Warn that clients without a certificate of their own can act as the subject of broker_certificate. That certificate is loaded
+		// here only if the destination uses TLS. Otherwise only a front's connections to the source use it, and the warning names the
+		// config key instead of the subject.
 		subject := "that of broker_certificate.cert_file"
 		if broker.TLS != nil {
 			subject = broker.TLS.Subject()

@@ -84,7 +84,8 @@ func (h *throttlingHandler) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r) //nolint:wrapcheck // a handler's error is its caller's
 }
 
-// key returns the key under which a warning is throttled. ok is false if the warning has no persistent cause, and so is always logged.
+// key returns the key under which a warning is throttled. Only warnings about errors that recur at every retry are throttled, such as a
+// wrong password or an unreachable broker. For any other warning, ok is false.
 func (h *throttlingHandler) key(r slog.Record) (key warningKey, ok bool) {
 	key.mirror = h.mirror
 	r.Attrs(func(a slog.Attr) bool {
@@ -101,7 +102,9 @@ func (h *throttlingHandler) key(r slog.Record) (key warningKey, ok bool) {
 		return true
 	})
 	switch key.cause {
-	case "refused", "timeout", "unreachable", "closed": // a proxy or load balancer closes connections while its brokers are down
+	case "refused", "timeout", "unreachable", "closed":
+		// These causes mean that a cluster is down, and each distinct message is then throttled separately. "closed" is among them because
+		// a load balancer or proxy closes connections while its brokers are down.
 		key.msg = r.Message
 	}
 	return key, key.cause != ""

@@ -30,15 +30,15 @@ type mergedGatherer struct {
 	standbyIndex func(wave string) int
 }
 
-// isPostFailoverMetric reports whether a metric counts records or group offsets that a failover has not copied. The values of such a metric
-// come from the cluster that the clients now use, and not from the standby.
+// isPostFailoverMetric reports whether a metric counts records or group offsets that a failover has not copied. Such a metric is about the
+// earlier direction of mirroring, which the failover has ended. All other gauges are about the current direction.
 func isPostFailoverMetric(f *dto.MetricFamily) bool {
 	return f.GetName() == "lockstep_mirror_late_records" || f.GetName() == "lockstep_groups_owed"
 }
 
-// Gather merges the metrics of the two directions of mirroring. It takes each series from the direction that has the current value, except
-// for counters, which it sums over both directions. A counter would otherwise jump at a switch, and alerts would mistake old events for new
-// ones.
+// Gather merges the metrics of the two directions of mirroring. It takes each gauge from the direction that is copying now, except for the
+// gauges about what a failover has left behind. It sums each counter over both directions. A counter would otherwise jump at a switch, and
+// alerts would mistake old events for new ones.
 func (b mergedGatherer) Gather() (all []*dto.MetricFamily, err error) {
 	// Each wave's standby is looked up only once, so that a switch during the scrape can't make both directions report the same series.
 	standby := map[string]int{}

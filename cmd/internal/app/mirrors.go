@@ -46,8 +46,10 @@ type mirrorSlot struct {
 	mu           sync.Mutex
 	current      *mirrorSet
 	next         *mirrorSet
-	ended        bool          // runMirrors has returned, so no further set will run
-	wake         chan struct{} // wake signals that a set was scheduled. After advance, it may still contain an outdated signal.
+	ended        bool // runMirrors has returned, so no further set will run
+	// wake signals that a reload has scheduled a new set of mirrors. A signal can be outdated, because that set may have been started
+	// already.
+	wake chan struct{}
 }
 
 func newMirrorSlot(first *mirrorSet) *mirrorSlot {
@@ -96,8 +98,8 @@ func (s *mirrorSlot) replace(next *mirrorSet) {
 	ctxsync.Wake(s.wake)
 }
 
-// hasNext reports whether another set of mirrors is scheduled. If none is, the running set must keep running, because a set that has ended
-// can't be started again.
+// hasNext reports whether a configuration reload has built new mirrors that wait to replace the running ones. The caller must check this
+// before it shuts the running mirrors down for a reload, because they can't be started again.
 func (s *mirrorSlot) hasNext() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,7 +123,8 @@ func (s *mirrorSlot) nextHasMirrors() bool {
 	return s.next != nil && s.next.manager != nil
 }
 
-// end marks that no further set of mirrors will run. If a set is still scheduled, end closes it.
+// end is called at shutdown, when no more mirrors will run. If a configuration reload has built new mirrors that have not started yet, end
+// closes them.
 func (s *mirrorSlot) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -237,8 +237,8 @@ type configDiff struct {
 	reported bool
 }
 
-// update replaces the tracked differences with the current ones. now maps each mirror and instance to the keys that differ. update returns
-// each difference once, when the difference has lasted for configDiffTolerance.
+// update stores how other instances' configurations currently differ from this instance's. Its first argument lists the differing keys, by
+// mirror and instance. update returns the differences that have now lasted for configDiffTolerance. It returns each difference only once.
 func (d *configDiffs) update(now map[string]map[string][]string, at time.Time) (toReport []*configDiff) {
 	was := *d
 	*d = configDiffs{}

@@ -35,8 +35,8 @@ type process struct {
 	setGCPercent func(percent int) // may be nil
 }
 
-// listen opens a listening port. A real socket is kept in p.sockets, so that it can outlive the process. A socket of a simulated network
-// can't be kept.
+// listen opens a listening port. It opens a real socket through p.sockets, which can pass the socket on to systemd or to the next Lockstep
+// process at a restart. A socket of a simulated network can't be passed on.
 func (p *process) listen(kind, address string) (net.Listener, error) {
 	if _, simulated := p.net.(network.Simulated); simulated {
 		return p.net.Listen(kind, address)
@@ -70,8 +70,9 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 		p.log.Info("starting", "instance", p.id, "version", version.String(), "mirrors", len(c.Mirrors))
 		c, err = a.run(ctx, c)
 		a.close()
-		// again means that the destination was replaced by another cluster or has a new ledger, so the app must be rebuilt. handedOver
-		// means that a new Lockstep process takes over the listening sockets, as in an upgrade.
+		// Two errors are not failures. A replacedError means that the destination is now a different cluster or has a new ledger, so the
+		// instance's components must be rebuilt. A handoverError means that a new Lockstep process takes over the listening sockets, as in
+		// an upgrade.
 		replaced, again := errors.AsType[*replacedError](err)
 		_, handedOver := errors.AsType[*handoverError](err)
 		if !handedOver && again {
@@ -99,7 +100,8 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 	}
 }
 
-// reread applies the changes that were saved to the configuration file while the app was being rebuilt, and so was not watching the file.
+// reread reads the configuration file again, and applies the settings that can change without a restart. It is called before the instance's
+// components are rebuilt for a replaced destination. The file is not watched during a rebuild, so a change could otherwise be missed.
 func (p *process) reread(c *config.Config) *config.Config {
 	if p.reload != nil {
 		if next, err := config.Load(p.reload.Path); err == nil {
@@ -214,8 +216,9 @@ func (a *app) takeOverFromPredecessor(ctx context.Context, adminAddress string) 
 	}
 	a.log.Info("taking over from the running process")
 	a.process.sockets.EndPredecessor(ctx, a.id)
-	// If the admin address has changed, the old process's registration in the ledger looks like another instance with the same id. The old
-	// process has removed that registration, so the loop waits until this process has read the removal.
+	// The old process deletes its registration from the ledger when it ends, but this process may not have read the deletion yet. If the
+	// admin address has changed, the outdated registration looks like another instance with the same id. In that case, wait until the
+	// ledger has been read to its end.
 	gone := time.Now()
 	seemsDuplicate := func(h *clusterPart) bool {
 		_, read := h.view.SyncedSince(gone)
@@ -286,9 +289,11 @@ func (a *app) startWatchers(watchers *stage) {
 	}
 }
 
-// endWork shuts down the mirrors and the proxy. If the clients can move to other instances, they are disconnected one by one. If they must
-// wait for the next process, they are served until the mirrors have ended. They are then disconnected together, so that their pause is
-// short.
+// endWork shuts down the mirrors and the proxy.
+//
+// If other instances can take the clients over, the proxy disconnects the clients gradually. In a restart or an upgrade, the clients may
+// instead have to wait for the process that replaces this one. To keep that wait short, the proxy serves them until the mirrors have ended,
+// and then disconnects them all at once.
 func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	socks := a.process.sockets
 	alone := a.isAlone(func(*ledger.Instance) bool { return true })
@@ -300,13 +305,14 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 		return site == c.Instance.Site
 	})
 
-	// The instances divide the mirrored partitions among themselves as static members of a consumer group. A member that stays in the group
-	// gets its partitions back at once after a restart. If the group became empty, the member would have to wait for
-	// group.initial.rebalance.delay.ms (3 s).
+	// Decide whether this instance stays in the consumer group through which the instances divide the mirrored partitions. The instances
+	// are static members, so one that stays gets its partitions back at once after a restart. If the last instance left, the group would be
+	// empty, and the restart would have to wait for group.initial.rebalance.delay.ms (3 s).
 	var staysInGroup bool
 	switch {
 	case replaced:
-		staysInGroup = true // This process builds the next app, under the same instance id.
+		// The destination was replaced. This process rebuilds its components, and rejoins as the same static member.
+		staysInGroup = true
 	case handedOver:
 		staysInGroup = handover.successorID == a.id // The new process is the same static member only if it has the same id.
 	default:

@@ -106,15 +106,18 @@ func (s *selfCheck) needsCheck(now, checked []byte, due time.Time) bool {
 	case time.Now().After(due):
 		return true // A secret or a certificate that the file names may have changed.
 	case s.file.Load() != nil:
-		return true // The last fault may have been corrected outside the file, and should then disappear from the status at once.
+		// The previous check found a fault. The operator may correct it without changing the file, and the status should then show that at
+		// once.
+		return true
 	case s.h.reloadErr.Load() != nil:
 		return true // The latest reload was rejected. The rejection must be reported although the file is unchanged.
 	}
 	return false
 }
 
-// setFileTrouble stores the result of checking the configuration file. It also logs a new fault that would keep the instance from
-// restarting. If the fault is an unusable admin token, the log is the only place where an operator can see it.
+// setFileTrouble stores the result of checking the configuration file, for `lockstep status`. If the result is a new fault that would keep
+// the instance from restarting, it is logged too. The log is needed because the fault may be an unusable admin token, and the operator then
+// can't query the status.
 func (s *selfCheck) setFileTrouble(t *verdict.Trouble) {
 	was := s.file.Swap(t)
 	if t == nil || !t.Blocks || s.h != s.h.destination() {

@@ -90,8 +90,8 @@ func (a *app) newSwitch(c *config.Config) {
 	}
 }
 
-// cluster returns whether h's cluster is the first or the second cluster of the installation. If there is only one destination, that
-// destination is the second cluster.
+// cluster returns the position of this cluster in the installation's pair of clusters: first or second, as in the configuration. In an
+// installation that mirrors in one direction only, the source is first and the destination is second.
 func (h *clusterPart) cluster() sites.Cluster { return sites.Cluster(h.index + 2 - len(h.parts)) }
 
 // switchedFront is an adapter that gives a front of the proxy the interface [switchover.Front], through which a switch controls the front

@@ -44,8 +44,8 @@ func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) e
 	return f(view)
 }
 
-// groupWithDefault returns a parent command with subcommands: the command that first creates, and the commands in more. If the user gives
-// no subcommand, the parent behaves like the command that first creates.
+// groupWithDefault returns a parent command that has a default subcommand. The function first builds the default subcommand, and more lists
+// the other subcommands. If the user gives no subcommand, the parent behaves like the default one.
 func groupWithDefault(first func() *cobra.Command, name, short string, more ...*cobra.Command) *cobra.Command {
 	cmd := first()
 	long := fmt.Sprintf("%s. Without a subcommand it does the same as lockstep %s %s.", short, name, cmd.Use)

@@ -90,7 +90,8 @@ func addClusterFlag(cmd *cobra.Command) {
 }
 
 // chooseDestination chooses the cluster on which the command acts. That is the cluster given with --cluster, or else the cluster that the
-// rule r selects. It returns a configuration that has the chosen cluster as its destination.
+// rule r selects. Commands always act on the configuration's destination, so the result is the configuration for mirroring into the chosen
+// cluster.
 func chooseDestination(ctx context.Context, c *config.Config, r defaultCluster) (*config.Config, error) {
 	s := invocationOf(ctx)
 	i := int(sites.Second)

@@ -215,8 +215,8 @@ func addPartitions(a *textOutput, ps []control.Partition, named bool) {
 			remarks.add(partitionName(p), a.commands.AddFrom(partitionRemarks(p)))
 			continue
 		}
-		// Partitions with the same remark share one list entry. So that partitions with the same problem get the same remark, omit the
-		// counts and the topic's name.
+		// Partitions share one list entry if their remarks have the same text. So the details that would differ between partitions with the
+		// same problem are left out: the number of retries, the truncated offsets of a partition with an error, and the topic's name.
 		p.Retries = 0
 		if p.Error != "" {
 			p.Truncation = nil

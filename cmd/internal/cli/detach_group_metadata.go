@@ -13,8 +13,9 @@ import (
 // limit is low because each warning takes several lines.
 const maxGroupWarnings = 3
 
-// addGroupWarnings warns of the groups that could skip records after a detach, because the metadata of their commits may refer to the old
-// offsets. For each group, it says how to avoid the skip.
+// addGroupWarnings warns of the groups that could skip records after a detach, and says for each group how to avoid that. Some applications
+// list their finished records in a commit's metadata, relative to the committed offset. A detach can change the offsets but doesn't change
+// that metadata, so such an application would treat the wrong records as finished.
 func (d *detachFlags) addGroupWarnings(a *textOutput, reports []*detach.Report) {
 	type entry struct {
 		topic *detach.Report

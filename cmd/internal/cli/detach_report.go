@@ -22,10 +22,11 @@ type detachSummary struct {
 	// offsetsKept lists the topics whose clients keep their offsets, and translated the topics whose offsets are converted to the brokers'
 	// offsets. blocked lists the topics for which the command can't proceed.
 	offsetsKept, translated, blocked []string
-	// shifted lists the topics in offsetsKept whose records from before the detach have different offsets at the brokers.
+	// shifted lists those topics in offsetsKept in which only the records written after the detach have the same offsets at the brokers as
+	// through Lockstep. In some partition, the earlier records have different offsets.
 	shifted []string
-	// waitingPartitions counts the partitions for which some applications must not move to the brokers yet. These applications store
-	// offsets outside of consumer groups, and such offsets may not be valid at the brokers yet.
+	// waitingPartitions counts the partitions whose offsets the detach has made jump forward, and in which an offset from before the jump
+	// would be wrong at the brokers. Applications that store such offsets outside of consumer groups must keep using Lockstep for now.
 	waitingPartitions int
 	groups            []string // groups that could skip records at the brokers
 	// allDetached is true if every topic is detached. anyUnfinished is true if the detach or undo of some topic is unfinished.
@@ -57,8 +58,9 @@ func summariseDetach(reports []*detach.Report) detachSummary {
 	return s
 }
 
-// describeOffsets returns a sentence about the topics in s.offsetsKept, which are detached without stopping their clients. The sentence
-// says in which topics the older records have the same offsets at the brokers as through Lockstep.
+// describeOffsets returns a sentence about the topics that are detached without stopping their clients (s.offsetsKept). The sentence names
+// the topics whose records from before the detach have other offsets at the brokers than through Lockstep. It only counts the remaining
+// topics.
 func (s detachSummary) describeOffsets() string {
 	same := len(s.offsetsKept) - len(s.shifted)
 	jump := "The older records of " + listSome(s.shifted) + " have other offsets at the brokers"

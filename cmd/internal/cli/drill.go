@@ -141,8 +141,8 @@ func (d *drillFlags) configure(ctx context.Context, conf *config.Config) error {
 	o.Proxy = clients.Destination
 	o.Mirror = cmp.Or(d.parts.sel.Mirror, conf.Mirrors[0].Name)
 	if len(d.parts.sel.Topics) == 0 || len(conf.Mirrors) > 1 {
-		// Restrict the selection to the drill's mirror. The exception is --topic in a configuration with a single mirror, because that
-		// topic may belong to one of the mirror's waves.
+		// Restrict the selection to the drill's mirror, unless --topic is given and only one mirror is configured. The topic may then
+		// belong to one of the mirror's waves. The ledger lists a wave as a mirror of its own, so the restriction would exclude that topic.
 		d.parts.sel.Mirror = o.Mirror
 	}
 	if g := conf.MirrorNamed(o.Mirror).Groups; g.Enabled {

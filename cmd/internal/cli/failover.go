@@ -48,7 +48,7 @@ type failoverProgress struct {
 const (
 	// progressRepeatInterval is how often an unchanged progress line is printed again.
 	progressRepeatInterval = 10 * time.Second
-	// maxWriterTopics limits how many topics are reported during a failover because producers still write to them on the source. The
+	// maxWriterTopics limits the warnings, printed during a failover, about topics that producers are still writing to on the source. The
 	// command's final output lists the remaining topics.
 	maxWriterTopics = 3
 )

@@ -119,7 +119,8 @@ type failoverSummary struct {
 	// These fields count partitions:
 	//   - unreachable: the source didn't respond during the failover, but had reported its end offset earlier.
 	//   - timeUnknown: it is not known up to which time the copy is complete.
-	//   - uncompared: the source responded and no offset is known to be missing, but the copy could not catch up.
+	//   - uncompared: the source responded, but something kept the failover from catching up. Records may be missing, although the count of
+	//     missing offsets is 0.
 	//   - partialTxns: the last transactions may have been copied only in part.
 	//   - keysMissing: compaction may have removed the values of some keys.
 	//   - trimmed: the destination's retention has deleted records that the source still has.

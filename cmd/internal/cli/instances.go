@@ -79,8 +79,9 @@ func addInstances(a *textOutput, is []control.Instance) {
 	a.list(iconWarning, waits)
 }
 
-// formatLedgerLag formats how far an instance is behind in reading the ledger. records counts the partition states in the ledger that the
-// instance has not acknowledged, and is negative before its first acknowledgement.
+// formatLedgerLag formats how far an instance is behind in reading the ledger. Each instance confirms in the ledger which partition states
+// it has read. The argument is the number of states that the instance has not confirmed yet. It is negative before the instance's first
+// confirmation.
 func formatLedgerLag(records int64) string {
 	switch {
 	case records < 0:

@@ -58,8 +58,9 @@ Exit codes: 0 done or nothing to do, 1 failed, 2 wrong usage.`,
 	return cmd
 }
 
-// clustersOfMove returns one value of --cluster for each ledger that `ledger move` is to move to its new topic. At two sites, it returns
-// both clusters by default. The operator runs the command in response to an error message, and that message may be about either cluster.
+// clustersOfMove returns the clusters whose ledger topics `ledger move` must rename, as values of --cluster. If both clusters have a ledger
+// and --cluster is not given, it returns both. The reason is that operators run the command when an error message tells them to, and that
+// message may be about either cluster.
 func clustersOfMove(cmd *cobra.Command, path string) ([]string, error) {
 	c, err := config.Load(path)
 	if err != nil {

@@ -161,8 +161,8 @@ type remarkList struct {
 	names map[string][]string
 }
 
-// add records that the remark text applies to name. It does nothing if text is empty, or if the previous call with this text had the same
-// name.
+// add attaches a remark to the partition, topic or group with the given name. It ignores an empty remark. It also ignores the call if the
+// same remark was last attached to the same name.
 func (l *remarkList) add(name, text string) {
 	if l.names == nil {
 		l.names = map[string][]string{}

@@ -80,8 +80,9 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 const retryWaitHelp = `An idempotent producer may still be about to send a record again. So the command waits until each such producer has written to
 this cluster, but no longer than two minutes after the failover or after that producer's last record.`
 
-// retryWait begins the period in which a command waits for idempotent producers that may still resend their records. On a terminal, the
-// command prints a message if it has to wait.
+// retryWait starts the wait of a command that appends diverged records to a topic. The idempotent producers of these records may still be
+// retrying them, and the records would then be written twice. So the command first waits for such retries. On a terminal, it prints a
+// message if it has to wait.
 func retryWait(cmd *cobra.Command) writeback.Wait {
 	return writeback.Wait{Began: time.Now(), Notify: func(until time.Time) {
 		if isTerminal(cmd.ErrOrStderr()) {

@@ -175,8 +175,8 @@ func (d *partitionFlags) unregisteredPartitions(
 	}), nil
 }
 
-// needsFailback reports whether the clients of a selected partition have failed over to the other cluster, and no failback has followed.
-// The partition's diverged records are then not truncated yet, so a scan would miss them. otherLedger may be nil.
+// needsFailback reports whether the clients of a selected partition have failed over to the other cluster, and no failback has followed. A
+// scan for diverged records finds only those that a failback has hidden, so it would miss this partition's. otherLedger may be nil.
 func (d *partitionFlags) needsFailback(thisLedger, otherLedger *ledger.View) bool {
 	awaitsFailback := func(p *ledger.Partition) bool { return d.selects(p) && thisLedger.Role(p).AwaitsFailback() }
 	// unregistered takes a partition from the other cluster's ledger, and reports whether all of these are true:

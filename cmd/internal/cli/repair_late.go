@@ -99,8 +99,8 @@ func (l *lateRun) mirrors() []string {
 		case p.Err != nil && l.selectsTopic(p.Topic) && l.selectsPartition(p.Partition):
 			l.errs = append(l.errs, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), p.Err))
 		case !latenote.Stopped(r):
-			// The source's diverged records begin at the offset where mirroring ended in the failover. Skip this partition, because it has
-			// not failed over, or the ledger doesn't have that offset.
+			// Skip a partition that has not failed over, or for which the ledger doesn't say at which offset mirroring ended. The search
+			// for diverged records on the source would have to begin at that offset.
 		case ledger.IsDrillTopic(p.Topic):
 			// A drill fails over only its stand-in topic. The mirror's real topics are still mirrored, and have no diverged records.
 		case l.sel.Mirror != "" && r.Mirror != l.sel.Mirror:

@@ -157,8 +157,8 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	addInstances(a, got.Instances)
 	addMirrors(a, got.Mirrors)
 	addTopics(a, got.Topics, 0, false)
-	// contradicted is true if it would be misleading to print "no partition needs attention". The table of partitions ignores lag, and the
-	// problems that only other instances see. So check the verdict too, which has the problems of all instances.
+	// contradicted is true if it would be misleading to print "no partition needs attention". The table of partitions shows neither lag nor
+	// the problems that only other instances see. So check the verdict too, which has the problems of all instances.
 	contradicted := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
 		if t.Blocks && len(got.Topics) == 0 {
 			// A problem blocks a failover, and the output lists no failed topic that would explain the problem.

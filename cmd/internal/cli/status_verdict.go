@@ -71,7 +71,8 @@ func verdictOutput(cmd *cobra.Command, o *monitor.Overview, wide bool) *textOutp
 	v := o.Verdict
 	a := newOutput(cmd, "%s", problem.Text{Words: v.Text, Commands: v.Commands})
 	for _, t := range v.Troubles {
-		// Collect all suggested commands first, because one problem's cause may mention another problem's command.
+		// The output adds the operator's flags to a suggested command only if that command is already in a.commands. A problem's text may
+		// mention the command of a later problem, so all commands are collected before any problem is printed.
 		a.commands.Add(t.Command)
 	}
 	for _, c := range o.Switches {

@@ -30,8 +30,8 @@ func (v *switchFlags) confirmLost(cmd *cobra.Command, c *admin.Client) error {
 	}
 	query := url.Values{"mirror": {v.req.Mirror}, "to": {v.req.To}, "source_lost": {"true"}}
 	if v.req.DestinationLost {
-		// The clients go to the source, so check a switch to "source". A configuration with the key `clusters` may give its first cluster
-		// that name.
+		// The destination is lost, so check a switch to the cluster called "source". This also works with the configuration key `clusters`,
+		// if the first cluster has that name.
 		query.Set("to", epoch.SideSource.String())
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), lostCheckTimeout)

@@ -75,8 +75,9 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 	back := problem.Run("switch --mirror", r.Mirror, "--check", "--back")
 	alreadyNamed := len(problem.Commands{back}.In(r.Monitoring)) > 0
 	switchedToDestination := r.Outcome == switchover.Switched && !r.Back
-	// Suggest `switch --check --back` only if the configuration gives the clusters no names, in which case r.To is empty. Don't repeat the
-	// suggestion if the report's closing sentence, r.Monitoring, already contains it.
+	// Suggest `switch --check --back` only if the clusters have no names, in which case r.To is empty. With named clusters, the operator
+	// gives the direction with --to instead of --back. Don't repeat the suggestion if the report's closing sentence, r.Monitoring, already
+	// contains it.
 	if switchedToDestination && r.To == "" && !alreadyNamed {
 		a.printf("%s says whether the clients can go back.", back)
 	}
@@ -96,14 +97,15 @@ func addLostSwitch(a *textOutput, r *switchover.Report) {
 	a.list(iconWarning, r.Warnings)
 	a.printf("%s", withFullStop(r.Data))
 	if r.Check != nil {
-		// The gates were checked before the failover, so they are only predictions. Some gates are omitted, because the report's warnings
-		// and its closing sentence, r.Monitoring, now say what has really happened.
+		// The gates were checked before the failover, so they only say what was expected to happen. A gate is omitted if the report's
+		// warnings or its closing sentence (r.Monitoring) say what has really happened.
 		addGates(a, slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g switchover.Gate) bool {
 			switch g.Name {
 			case "instances":
 				return true // This gate only predicted which instances would miss the switch.
 			case "source":
-				// Omit this gate if the clusters have names (r.To is set), or if the gate only warned that the lost source still responded.
+				// This gate is about the source and the records that stay there. If the clusters have names (r.To is set), the report's
+				// closing sentence covers that. A warning that the lost source still responded is omitted too.
 				return r.To != "" || g.LostClusterResponds
 			}
 			return false

@@ -44,8 +44,9 @@ func tableText(w io.Writer, commands commandSet, header table.Row, rows []table.
 	return renderTable(terminalWidth(w), header, rows, wrapped...) + "\n" + below
 }
 
-// sanitiseCells returns a copy of rows in which each cell is one line without control characters. Only the wrapped columns contain
-// sentences, which may suggest command lines. The cells of the other columns are treated as names, and are quoted if necessary.
+// sanitiseCells returns a copy of rows in which each cell is one line without control characters. The columns listed in wrapped contain
+// sentences, in which low-level errors are also reworded in plain words. The other columns contain names. A name is quoted if it has
+// unprintable characters or backticks, so that it can't be mistaken for another name or for a command to run.
 func sanitiseCells(rows []table.Row, wrapped []int) []table.Row {
 	out := make([]table.Row, len(rows))
 	for n, row := range rows {

@@ -150,7 +150,8 @@ func waveText(w waves.Wave) string {
 	list := func(all []string) string {
 		quoted := make([]string, len(all))
 		for i, x := range all {
-			quoted[i] = printableName(x) // Go's escape sequences are also valid in a double-quoted YAML string.
+			// printableName puts a name with unusual characters in double quotes, with Go's escape sequences. That form is valid YAML too.
+			quoted[i] = printableName(x)
 			if quoted[i] == x {
 				quoted[i] = "'" + strings.ReplaceAll(x, "'", "''") + "'"
 			}

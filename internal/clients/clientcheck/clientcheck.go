@@ -28,7 +28,7 @@ import (
 // required.
 type Options struct {
 	ID           string     // this instance's id
-	Side         epoch.Side // whether the fronts treat the ledger's cluster as the source or as the destination
+	Side         epoch.Side // Side says whether the cluster to be checked is the fronts' source or their destination.
 	View         *ledger.View
 	Writer       *ledger.Writer
 	Table        *needs.Table
@@ -41,8 +41,9 @@ type Options struct {
 	Logger    *slog.Logger
 }
 
-// Service checks whether one cluster supports everything that the fronts' clients rely on, such as their logins and API versions. It shares
-// what this instance's fronts have observed with the other instances, through that cluster's ledger. It is safe for concurrent use.
+// Service checks whether one cluster supports everything that the fronts' clients rely on, such as their logins and API versions. Each
+// instance's fronts observe only their own clients, so the Service shares these observations through the cluster's ledger. It is safe for
+// concurrent use.
 type Service struct {
 	o Options
 
@@ -60,8 +61,8 @@ type cachedFindings struct {
 	unknowns []string
 }
 
-// findingsKey is the key under which the result of checking a mirror's clients against a cluster is cached. It has the mirror's name, and
-// says whether the clients have already moved to that cluster.
+// findingsKey is the key under which a [Service] caches the result of checking a mirror's clients. It has the mirror's name, and says
+// whether the clients have already moved to the cluster that the Service checks.
 type findingsKey struct {
 	mirror       string
 	clientsMoved bool
@@ -121,7 +122,8 @@ func (s *Service) SetOffers(mirror string, o needs.Offers) {
 // other things that the clients rely on. So a more expensive check is repeated less often.
 const cacheTimePerRow = time.Millisecond
 
-// Troubles returns a mirror's findings for the verdict. It does not block.
+// Troubles returns the problems that a mirror's clients have, or would have, on s's cluster. The verdict shows these problems. Troubles
+// does not block.
 func (s *Service) Troubles(mirror string) []problem.Problem { return s.judge(mirror).troubles }
 
 // Unknowns returns the open questions about whether a mirror's clients would work on s's cluster. It does not block.
@@ -140,7 +142,8 @@ func (s *Service) judge(mirror string) cachedFindings {
 	k := findingsKey{mirror, where.OnThisCluster}
 	if _, known := s.findings[k]; !known {
 		c := s.inputLocked(mirror, s.observed, now)
-		c.Source.Durability = nil // Skip the comparison of all topics' configs, because the verdict doesn't show its findings.
+		// A nil Durability skips the comparison of all topics' configs. The verdict wouldn't show those differences anyway.
+		c.Source.Durability = nil
 		if where.OnThisCluster {
 			s.findings[k] = cachedFindings{troubles: needs.Troubles(needs.JudgeAfterSwitch(c, where.Since), now)}
 		} else {
@@ -151,8 +154,8 @@ func (s *Service) judge(mirror string) cachedFindings {
 	return s.findings[k]
 }
 
-// Gains returns the additional rights that users would get on s's cluster, according to the last successful comparison of the ACLs. It does
-// not block.
+// Gains returns the rights that users would have on s's cluster after a switch, and don't have on the other cluster. The result comes from
+// the last successful comparison of the ACLs. Gains does not block.
 func (s *Service) Gains(mirror string) []problem.Problem {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -169,8 +172,9 @@ func asWarnings(gains []problem.Problem) []problem.Problem {
 	return gains
 }
 
-// FindingsWithoutFront returns the problems with logins on an instance that has no front. Such an instance can still have listeners that
-// swap logins, or that connect clients to a separately configured broker port.
+// FindingsWithoutFront returns the problems that prevent clients from logging in through an instance that has no front. Such an instance
+// may still swap logins, and a swapped login can fail. It may also be configured to connect clients to a different broker port, and that
+// port can be unusable.
 func (s *Service) FindingsWithoutFront() (found verdict.Findings) {
 	now := time.Now()
 	p := s.o.LoginChecker.Report()
@@ -182,8 +186,9 @@ func (s *Service) FindingsWithoutFront() (found verdict.Findings) {
 	return found
 }
 
-// CheckMovedClients checks the clients that have moved to s's cluster. since is the time of their switch. It returns the problems of the
-// refused clients, and the number of logins that have not reached the cluster yet.
+// CheckMovedClients checks the clients that a switch has moved to s's cluster. since is the time of that switch. refused describes the
+// clients that are now refused. awaited counts the logins that were in use at the time of the switch, and that no client has tried at s's
+// cluster yet.
 func (s *Service) CheckMovedClients(mirror string, since time.Time) (refused []problem.Problem, awaited int) {
 	c := s.Input(mirror)
 	for _, f := range needs.JudgeAfterSwitch(c, since) {

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	// These intervals determine how soon an instance writes to the ledger what its clients rely on. They apply after an urgent change,
-	// after any other change, and when nothing has changed.
+	// Each instance keeps a ledger note that lists what its clients rely on, such as logins and topics. It rewrites the note within
+	// urgentInterval after an urgent change, such as a new login, and within changeInterval after any other change. Without changes, it
+	// rewrites the note every idleInterval.
 	urgentInterval = time.Second
 	changeInterval = 10 * time.Second
 	idleInterval   = 5 * time.Minute
@@ -68,7 +69,8 @@ func (w *publisher) publish(ctx context.Context, now time.Time) error {
 	report := w.o.LoginChecker.Report()
 	pace := idleInterval
 	if version.Urgent != w.version.Urgent || report != w.report || !neednote.Has(w.o.View, w.o.ID) {
-		// The note is missing if another instance took it over while this instance was disconnected.
+		// This instance's ledger note can be missing after a disconnection. Another instance may have assumed that this instance was gone,
+		// copied the note's content and deleted the note.
 		pace = 0
 	} else if version != w.version {
 		pace = changeInterval

@@ -32,11 +32,12 @@ func (s *Service) TryLogins(ctx context.Context, mirror string) error {
 }
 
 const (
-	// trialReuseTime is how long a request to test the users file is reused instead of being made again. It is longer than the time for
-	// which `lockstep switch` retries. Otherwise each retry would restart the tests, and with many users the tests would never finish.
+	// trialReuseTime is the minimum time before RenewLoginReports makes the instances test the logins in their users files again. It is
+	// longer than the time for which `lockstep switch` retries. Otherwise each retry would restart the tests, and with many users the tests
+	// would never finish.
 	trialReuseTime = 3 * time.Minute
-	// renewalLimit is how long RenewLoginReports waits for new results. The tests may take longer. That is safe, because an instance stops
-	// reporting its earlier successes as soon as it begins new tests.
+	// renewalLimit is how long RenewLoginReports waits for the instances to finish their new test logins. If the tests take longer, a
+	// switch still can't rely on outdated results. An instance withdraws its earlier successes as soon as it begins new tests.
 	renewalLimit = 10 * time.Second
 )
 
@@ -66,8 +67,9 @@ func (s *Service) lastTrial() neednote.Trial {
 	return t
 }
 
-// followTrials carries out the requests to test logins that appear in the ledger while this instance runs. A new request to test the
-// clients' own logins cancels such tests that are still running.
+// followTrials polls the ledger for new requests to test logins, and carries them out. Every request makes this instance test the
+// credentials in its users file. Unless the request is FileOnly, the fronts also try the running clients' logins at the other cluster. If
+// the fronts are still doing so for an earlier request, that work is cancelled first.
 func (s *Service) followTrials(ctx context.Context) {
 	if s.o.View.WaitReady(ctx) != nil {
 		return

@@ -21,8 +21,9 @@ const (
 	longestSession = 30 * time.Minute
 )
 
-// editGroupErrors returns an Edit that replaces fatal errors, so that a group member that has moved joins its group again. r must be
-// positioned after the request's group id.
+// editGroupErrors returns an Edit for the response to a group member's request. A member that has moved to this cluster can get errors that
+// are fatal to the client, such as GROUP_ID_NOT_FOUND. The Edit replaces them with errors that make the member join its group again. r must
+// be positioned after the request's group id.
 func editGroupErrors(s Failovers, hdr protocol.RequestHeader, r *kbin.Reader) Edit {
 	switch hdr.Key {
 	case protocol.KeyHeartbeat, protocol.KeySyncGroup:
@@ -63,9 +64,12 @@ func retryOffsetFetch(a *kmsg.OffsetFetchResponse) {
 	}
 }
 
-// mapClassicError replaces FENCED_INSTANCE_ID in responses to a member of a classic group. It is for requests that don't contain the
-// member's session timeout. Within usualSession of a failover, the member gets UNKNOWN_MEMBER_ID. After that, and within longestSession,
-// the member gets REBALANCE_IN_PROGRESS. The member then sends a JoinGroup request, which contains the session timeout.
+// mapClassicError replaces the fatal error FENCED_INSTANCE_ID for a member of a classic group. A static member that has moved back to this
+// cluster can be fenced by its own earlier session, until that session expires. The session timeout is unknown here, because only JoinGroup
+// requests contain it.
+//
+// In the first minute after a failover, the member gets UNKNOWN_MEMBER_ID instead. For the rest of the first 30 minutes, it gets
+// REBALANCE_IN_PROGRESS. The member then sends a JoinGroup request, which reveals its session timeout.
 func mapClassicError(s Failovers, code int16) int16 {
 	switch {
 	case code != kerr.FencedInstanceID.Code:
@@ -83,7 +87,8 @@ func mapClassicError(s Failovers, code int16) int16 {
 func mapMemberError(s Failovers, member bool, code int16) int16 {
 	switch {
 	case member && code == kerr.GroupIDNotFound.Code:
-		// On this cluster, the group has only committed offsets so far. The error makes the member join, and the join creates the group.
+		// On this cluster, the group has only committed offsets so far. UNKNOWN_MEMBER_ID makes the member join, and the join creates the
+		// group.
 		return kerr.UnknownMemberID.Code
 	case member && code == kerr.FencedInstanceID.Code && s.ClientsMovedWithin(usualSession):
 		return kerr.UnknownMemberID.Code

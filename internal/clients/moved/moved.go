@@ -38,8 +38,9 @@ func (e Edit) Then(next Edit) Edit {
 	}
 }
 
-// Failovers reports whether a partition was recently failed over to this cluster. The proxy replaces most fatal errors only for some time
-// after a failover, when the errors may be caused by a client's move.
+// Failovers reports whether a partition was recently failed over to this cluster. Clients that move here can get fatal errors, such as
+// FENCED_INSTANCE_ID, which the proxy replaces with recoverable ones. The proxy replaces most of these errors only for some time after a
+// failover, while a move may be their cause.
 type Failovers interface {
 	// ClientsMovedWithin reports whether a partition was failed over less than d ago, so that clients may have moved to this cluster in
 	// that time.
@@ -56,7 +57,8 @@ type Members interface {
 	Seated(group string) bool
 }
 
-// NeedsEdit reports whether [Errors] may currently change the responses of the given API and version.
+// NeedsEdit reports whether responses of the given API and version may currently have an error code that would be fatal to a client that
+// has moved. The function [Errors] replaces such codes.
 func NeedsEdit(s Failovers, key, version int16) bool {
 	switch key {
 	case protocol.KeyConsumerGroupHeartbeat, protocol.KeyShareGroupHeartbeat, protocol.KeyStreamsGroupHeartbeat:
@@ -100,8 +102,8 @@ func Errors(s Failovers, members Members, hdr protocol.RequestHeader, body []byt
 	case protocol.KeyProduce, protocol.KeyAddPartitionsToTxn, protocol.KeyAddOffsetsToTxn, protocol.KeyTxnOffsetCommit:
 		return TransactionErrors(hdr)
 	}
-	// A static member that has moved back to this cluster may be fenced by its own earlier member id. editGroupErrors lets such a member
-	// recover, but only soon after a failover. If the member can't have an earlier id, a real duplicate has fenced it. In that case, use
+	// A static member can be fenced by a real duplicate, or by its own stale session from an earlier stay on this cluster. Soon after a
+	// failover, editGroupErrors assumes a stale session and replaces the error. In the cases below that rule a stale session out, pass
 	// noFailovers, so that the member gets the error unchanged.
 	if q := seats.ParseRequest(hdr.Key, hdr.Version, body); q != nil && members != nil {
 		switch {
@@ -116,8 +118,9 @@ func Errors(s Failovers, members Members, hdr protocol.RequestHeader, body []byt
 	return editGroupErrors(s, hdr, &r)
 }
 
-// noFailovers is a [Failovers] that never reports a failover, so that fencing errors reach the client unchanged. It is used for a static
-// group member that can only have been fenced by a real duplicate.
+// noFailovers is a [Failovers] that never reports a failover, so that fencing errors reach the client unchanged. After a failover, the
+// proxy normally hides these errors, because a static group member may be fenced by its own stale session. noFailovers is for members that
+// can't have a stale session.
 type noFailovers struct{}
 
 func (noFailovers) ClientsMovedWithin(time.Duration) bool { return false }

@@ -11,10 +11,11 @@ type IDs interface {
 	Shown(own [16]byte) [16]byte
 }
 
-// TopicIDs replaces the topic ids in a request with the brokers' ids, in place. It returns an Edit that translates the ids in the response
-// back. Each topic in the response gets the id that the request used for the topic, or else the id from [IDs.Shown].
+// TopicIDs replaces the topic ids in a request with the ids that this cluster's brokers use, in place. The ids can differ, because a client
+// that has moved still knows a mirrored topic by the source's id.
 //
-// TopicIDs leaves a malformed request unchanged, and the broker then refuses the request.
+// TopicIDs returns an Edit that translates the ids in the response back. Each topic gets the id that the request used for it, or else the
+// id that the proxy normally shows to clients. TopicIDs leaves a malformed request unchanged, and the broker then refuses the request.
 func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 	if !protocol.HasTopicIDs(key, version) {
 		return nil
@@ -25,8 +26,8 @@ func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 	}
 	var clientIDs map[[16]byte][16]byte
 	if key == protocol.KeyConsumerGroupHeartbeat {
-		// The topic ids in this request list the member's current assignment. The next assignment, in the response, must have the same ids
-		// as Metadata responses have. So don't remember the request's ids for the response.
+		// A response normally gets the same topic ids as its request had. This API is an exception, so clientIDs stays nil. The response
+		// has the member's next assignment, which must use the same ids as Metadata responses.
 		for _, id := range found {
 			*id = ids.Own(*id)
 		}

@@ -32,7 +32,8 @@ func AbortBatch(p *kmsg.ProduceResponseTopicPartition) {
 //   - Kafka Streams creates a new producer after the fatal error. An abortable error from a commit would end its thread instead
 //     (StreamsProducer.commitTransaction).
 //   - kafka-python 3.0 keeps its producer id if the first request of a transaction fails, so it would fail for ever
-//     (AddPartitionsToTxnHandler in transaction_manager.py). Behind a front, that first request succeeds instead, for every client library.
+//     (AddPartitionsToTxnHandler in transaction_manager.py). This case arises only without a front, because a front makes that first
+//     request succeed for every client library.
 func ReplacesProducer(hdr protocol.RequestHeader) bool {
 	beginsTransaction := hdr.Key == protocol.KeyAddPartitionsToTxn || hdr.Key == protocol.KeyAddOffsetsToTxn
 	return IsStreams(hdr) || (beginsTransaction && bytes.HasPrefix(hdr.ClientID, []byte("kafka-python")))
@@ -43,13 +44,15 @@ func IsStreams(hdr protocol.RequestHeader) bool {
 	return bytes.Contains(hdr.ClientID, []byte(seats.StreamsClient))
 }
 
-// TransactionErrors returns an Edit that replaces INVALID_PRODUCER_ID_MAPPING with an error that only aborts the transaction (W5). This
-// cluster's coordinator returns INVALID_PRODUCER_ID_MAPPING to a producer that got its id from the source. That error is fatal since Kafka
-// 4.0.
+// TransactionErrors returns a function that edits a response, by replacing INVALID_PRODUCER_ID_MAPPING with an error that only aborts the
+// transaction (W5). A producer that has moved here still uses the producer id that the source gave it. This cluster's coordinator refuses
+// that id with INVALID_PRODUCER_ID_MAPPING, which is fatal since Kafka 4.0.
 //
-// TransactionErrors returns nil if the client needs the fatal error in order to create a new producer.
+// Some clients, such as Kafka Streams, recover only if they get the fatal error, because they then create a new producer. For these
+// clients, TransactionErrors returns nil.
 func TransactionErrors(hdr protocol.RequestHeader) Edit {
-	// Java doesn't handle INVALID_PRODUCER_ID_MAPPING in a TxnOffsetCommit response, so the error would be fatal even to Kafka Streams.
+	// Kafka Streams normally recovers from INVALID_PRODUCER_ID_MAPPING by creating a new producer. But Java doesn't handle this error in a
+	// TxnOffsetCommit response, so there the error must be replaced for Kafka Streams too.
 	streamsCommits := IsStreams(hdr) && hdr.Key == protocol.KeyTxnOffsetCommit
 	if ReplacesProducer(hdr) && !streamsCommits {
 		return nil

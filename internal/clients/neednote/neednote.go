@@ -10,7 +10,8 @@ import (
 )
 
 var (
-	// note holds what the clients of an instance's fronts rely on, and whether each cluster has accepted it. The note contains no secret.
+	// note holds what the clients of an instance's fronts rely on, such as logins and API versions. For each of these, it says whether a
+	// cluster has accepted or refused it. This ledger entry contains no secret.
 	note = ledger.Declare[noteValue]("needs", ledger.PerInstance, "5932dfae").Loose()
 	// TrialNote holds an operator's last request to try the clients' logins.
 	TrialNote = ledger.Declare[Trial]("try-logins", ledger.PerCluster, "5932dfae").Loose()
@@ -24,7 +25,8 @@ const TrialID = "last"
 type Trial struct {
 	At     time.Time `json:"at"`
 	Mirror string    `json:"mirror"`
-	// FileOnly restricts the tests to the credentials in the users file. These tests disturb no client.
+	// FileOnly restricts the tests to the credentials in the users file, which disturbs no client. Without FileOnly, the fronts also test
+	// the running clients' logins, and close some of their connections to do so.
 	FileOnly bool `json:"file_only,omitempty"`
 }
 
@@ -78,8 +80,9 @@ func All(v *ledger.View, now time.Time) (all []InstanceNote) {
 	return all
 }
 
-// Seen returns what the instance's clients rely on, according to the note. If the process that wrote the note has ended, Seen treats its
-// client connections as closed. Seen then also omits the results of its test logins.
+// Seen returns what the instance has reported about its clients, such as their logins and API versions. If the instance is still running,
+// the result also says whether the credentials in its users file work. If the instance has ended, the result treats its client connections
+// as closed.
 func (t InstanceNote) Seen(now time.Time) needs.Observations {
 	s := t.value.Observations
 	s.Rows = slices.Clone(s.Rows)
@@ -97,7 +100,8 @@ func (t InstanceNote) Seen(now time.Time) needs.Observations {
 	return s
 }
 
-// Logins is like [InstanceNote.Seen], but returns only the rows about logins. The other rows can be numerous.
+// Logins returns the logins that the instance's clients use. Unlike [InstanceNote.Seen], it omits everything else that the instance has
+// reported, such as topics and groups, which can be numerous.
 func (t InstanceNote) Logins(now time.Time) needs.Observations {
 	t.value = &noteValue{Observations: t.value.Logins()}
 	return t.Seen(now)
@@ -107,8 +111,9 @@ func (t InstanceNote) Logins(now time.Time) needs.Observations {
 // checks warn that the instance has not reported.
 const firstNoteLimit = 15 * time.Second
 
-// Read merges what the clients of all instances rely on, according to the instances' ledger notes. self is the id of the calling instance,
-// or empty. Read skips the note of self, unless an earlier process wrote that note.
+// Read combines all instances' reports in the ledger about what their clients rely on, such as logins and API versions. self is the id of
+// the calling instance, or empty. Read skips the report that the calling process has written, because the caller has that data in memory.
+// It includes a report that an earlier process wrote under the same id.
 func Read(v *ledger.View, self string, now time.Time) needs.Observations {
 	parts := []needs.Observations{{}}
 	reported := map[string]bool{self: true}
@@ -131,7 +136,7 @@ func Read(v *ledger.View, self string, now time.Time) needs.Observations {
 	return needs.Merge(parts...)
 }
 
-// Has reports whether the ledger has a note that the instance has written since its last start.
+// Has reports whether the ledger has a report on the instance's clients that the instance has written since its last start.
 func Has(v *ledger.View, instance string) bool {
 	s, _ := note.Shared(v, instance) // An unreadable note counts as missing, so that the instance replaces it.
 	return s != nil && !slices.ContainsFunc(v.Instances(), func(i *ledger.Instance) bool {

@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// AllowEveryone is the authorizer's config that opens all resources without ACLs to everybody. DescribeConfigs lists the key if it is set,
-// but hides the value.
+// AllowEveryone is the authorizer's config that lets everybody use a resource if the resource has no ACL. DescribeConfigs lists the key if
+// it is set, but hides the value.
 const AllowEveryone = "allow.everyone.if.no.acl.found"
 
 // requiredRight is the right that an ACL must grant for one kind of client access, such as writing to a topic or joining a group. It has
@@ -127,8 +127,9 @@ func (o *Offer) knownClosed() bool {
 	return o.Settings["principal.builder.class"].Values != nil && !o.mayBeOpen()
 }
 
-// accessStatus says whether the destination's ACLs allow a client's access to a topic, group or transactional id. If they don't, it says
-// why the source allows the access. After granted, the values are ordered from the most to the least serious.
+// accessStatus is the result of comparing the two clusters' ACLs for a client's access to a topic, group or transactional id. The value
+// "granted" means that the destination allows the access. The other values explain why the access works on the source, but may fail on the
+// destination. They are ordered from the most to the least serious.
 type accessStatus int
 
 const (
@@ -139,16 +140,18 @@ const (
 	accessUnknown                   // The client may be a super user, or may have another principal than expected.
 )
 
-// accessTo determines whether the destination would allow the access that r describes. It returns granted only if an ACL of the destination
-// allows the access. Otherwise it looks for the reason why the source allows the access. It returns that reason only if the reason
-// evidently doesn't apply to the destination. In all other cases it returns accessUnknown.
+// accessTo predicts whether the destination would allow the client's access that r describes. The result is one of these:
+//
+//   - granted, if an ACL of the destination allows the access
+//   - notCopied, openOnSource or noSourceAuthorizer, if the destination evidently lacks what makes the access work on the source
+//   - accessUnknown in all other cases
 func (j *judge) accessTo(r Row, sourceACLs, destACLs aclsByPrincipal) accessStatus {
 	// These are the client's principals on the source and on the destination. An unknown principal is "".
 	sourcePrincipal := j.principal(r.Login, j.To.Other())
 	destPrincipal := j.principal(r.Login, j.To)
 	from := j.Source.Rights // nil if the source's ACLs could not be read
-	// Brokers may map a login to an unexpected principal. If they can, an ACL for another principal than destPrincipal may apply to the
-	// client.
+	// For some kinds of login, brokers can be configured to derive a different principal than destPrincipal. An ACL for that principal
+	// would then apply to the client. certain is true if this can't happen.
 	certain := destPrincipal != "" && j.principalIsCertain(r)
 	switch {
 	case destACLs.allow(r, destPrincipal):
@@ -162,7 +165,7 @@ func (j *judge) accessTo(r Row, sourceACLs, destACLs aclsByPrincipal) accessStat
 	case from.HasAuthorizer && destPrincipal != "" && sourceACLs.allow(r, sourcePrincipal):
 		return notCopied // The source's ACLs allow the access, and the destination's don't.
 	case from.HasAuthorizer && (!j.Source.mayBeOpen() || sourceACLs.anyCovers(r)):
-		// Neither an ACL nor AllowEveryone explains why the source allows the access, so the client may be a super user.
+		// Neither an ACL nor allow.everyone.if.no.acl.found explains why the source allows the access, so the client may be a super user.
 		return accessUnknown
 	case !from.HasAuthorizer && !certain:
 		return accessUnknown // The source has no ACLs, and the destination's ACLs may cover the client under another principal.
@@ -180,8 +183,8 @@ func (j *judge) accessTo(r Row, sourceACLs, destACLs aclsByPrincipal) accessStat
 	return noSourceAuthorizer
 }
 
-// principalIsCertain reports whether the destination is sure to give a login the principal that Lockstep expects. This is true for SCRAM,
-// for PLAIN, and for swapped logins. Brokers may map the names of other logins.
+// principalIsCertain reports whether Lockstep knows for sure which principal a client will have on the destination. That is so for SCRAM,
+// for PLAIN, and for swapped logins. For other logins, the principal can depend on the brokers' mapping rules.
 func (j *judge) principalIsCertain(r Row) bool {
 	return r.SCRAM() || r.Mechanism == "PLAIN" || j.route(r.Login, j.To).Swap
 }

@@ -77,9 +77,9 @@ func neededValue(r Row) string {
 	return strconv.FormatInt(r.Value, 10)
 }
 
-// refusedBy finds the clients' values, such as session timeouts, that brokers would refuse if a config had the given value. r is the rule
-// for the config, and r.worse(a, b) reports whether a is stricter than b. demand describes the most demanding of the refused values, for a
-// message. wanted is the value to recommend for the config.
+// refusedBy finds the clients that brokers would refuse if the config r.key were set to value. For example, a client's session timeout
+// could exceed the configured maximum. rows has the observations of these clients. demand describes the most that any of them asks for, for
+// a message. wanted is the setting to recommend instead.
 func (j *judge) refusedBy(r configRule, value string) (rows []Row, demand, wanted string) {
 	sourceValue, known := j.Source.strictestValue(r)
 	rows = filterRows(j.needs[r.need], func(row Row) bool {
@@ -91,8 +91,8 @@ func (j *judge) refusedBy(r configRule, value string) (rows []Row, demand, wante
 			return false // The source now refuses the clients' value too, so no working client uses that value any more.
 		}
 
-		// Creates means that a client has requested the metadata of a topic that didn't exist. The client relies on automatic creation only
-		// if the source has in fact created that topic.
+		// A row of the kind Creates shows only that a client has requested the metadata of a missing topic. The client relies on automatic
+		// creation only if the source has in fact created that topic.
 		return row.Kind != Creates || exists
 	})
 	if now := filterRows(rows, j.isCurrent); len(now) > 0 {

@@ -18,7 +18,8 @@ type configRule struct {
 	// worse reports whether its first argument is stricter or less safe than its second. The second argument is the source's value, or the
 	// value that a client needs.
 	worse func(value, than string) bool
-	gate  string // the gate that shows a difference; empty means GateSettings
+	// gate is the check under which a worse value on the destination is reported. If gate is empty, that check is GateSettings.
+	gate string
 
 	need         Kind // the kind of client behaviour that depends on the config; empty if requests don't reveal such behaviour
 	api          kmsg.Key

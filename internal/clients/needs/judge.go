@@ -22,7 +22,8 @@ const (
 	KindConfig   = "config"           // The users file needs attention.
 )
 
-// These are the gates of a switch that show the findings.
+// These are the names of the gates that check, before a switch, whether the clients would work on the destination. Each [Finding] is listed
+// under one of them.
 const (
 	GateUsers    = "users"
 	GateVersions = "versions"
@@ -33,12 +34,12 @@ const (
 	GateSafety   = "safety"
 )
 
-// IsGate reports whether name is one of the gates that show this package's findings.
+// IsGate reports whether name is one of the gates that check whether the clients would work on the destination.
 func IsGate(name string) bool {
 	return slices.Contains([]string{GateUsers, GateVersions, GateMembers, GateSettings, GateRights, GateTopics, GateSafety}, name)
 }
 
-// These are the open questions that a finding can have in its field Unknown.
+// These are the values for the field Unknown of a [Finding]. Each text names something that the check of the clients could not determine.
 const (
 	UnknownLogins = "whether the destination accepts the clients' logins"
 	UnknownRights = "whether the clients have their rights on the destination"
@@ -57,14 +58,18 @@ type Finding struct {
 	Gate string
 	// Last is when a client last relied on the login, setting or right that the finding is about. If Last is zero, the verdict omits the
 	// finding, and only the gates and `lockstep check` show it.
-	Last          time.Time
-	WarnInVerdict bool // The verdict shows the finding only as a warning, because no client is known to be refused.
+	Last time.Time
+	// WarnInVerdict makes the verdict show the finding only as a warning, even if the finding forbids a planned switch. It is set for
+	// problems that are not known to make any client fail.
+	WarnInVerdict bool
 	Transient     bool // The problem goes away by itself, so a switch waits instead of failing.
 }
 
-// Troubles returns the findings that the verdict shows. An operator can't override the verdict with --force, so a finding blocks only if it
-// affects a running client. Troubles omits differences between the clusters that affect no client, because they would keep an alert firing
-// permanently.
+// Troubles selects the findings that the verdict shows. It omits differences between the clusters that affect no client, because they would
+// keep an alert firing permanently.
+//
+// A finding makes the verdict negative only if it affects a running client. The verdict is more lenient than the gates of a switch, because
+// an operator can override a gate with --force, but not the verdict.
 func Troubles(found []Finding, now time.Time) (troubles []problem.Problem) {
 	for _, f := range found {
 		if !f.Last.IsZero() {
@@ -75,8 +80,8 @@ func Troubles(found []Finding, now time.Time) (troubles []problem.Problem) {
 	return troubles
 }
 
-// Unknowns returns the open questions that could prevent the clients from working on the destination. Unlike the results of [Troubles], an
-// open question raises no alert. So it may be a question that Lockstep can never resolve.
+// Unknowns lists what the check of the clients could not determine, such as whether the destination accepts their logins. Lockstep can
+// never answer some of these questions. So they raise no alert, unlike the results of [Troubles].
 func Unknowns(c Input, found []Finding) (unknowns []string) {
 	if len(c.Seen.Rows) > 0 && !c.bothRead() {
 		unknowns = append(unknowns, unknownOffer)
@@ -113,8 +118,9 @@ type judge struct {
 	found       []Finding
 }
 
-// newJudge collects the needs that the destination must meet. A need is something that a client relies on, such as a login or an API
-// version. Each row has one need, the cluster (Side) at which a front observed the need, and whether that cluster accepted the need.
+// newJudge prepares a check of whether the clients would work on the destination. It goes through the fronts' observations, and collects
+// the logins, API versions and other things that the destination must support. Each observation is a [Row], which says whether one cluster
+// (Side) has accepted or refused one such thing.
 func newJudge(c Input) *judge {
 	c.Seen.Rows = c.resolveTopicIDs(filterRows(c.Seen.Rows, func(r Row) bool { return c.Now.Sub(r.Last) <= waves.Memory }))
 	j := &judge{Input: c, latest: latestNeedsIn(c.Seen.Rows), needs: map[Kind][]Row{}, destResults: resultsAt(c.Seen.Rows, c.To)}
@@ -123,8 +129,9 @@ func newJudge(c Input) *judge {
 		case !r.acceptedFromClient():
 			// The brokers have refused this login or request, or it was only a front's test. So no working client relies on it.
 		case r.Side == c.To && !r.Kind.isSentOnce():
-			// The destination has already accepted this login or request, so no check is needed. Values that a client sends only once, such
-			// as a session timeout, are checked anyway. A client goes on relying on such a value at either cluster.
+			// The destination has already accepted this login or request, so no check is needed. This shortcut doesn't apply to a value
+			// that a client sends only once, such as a session timeout. The client keeps that value when it moves, so the value is checked
+			// whichever cluster it was sent to.
 		case j.isRecent(r) || !j.latest.replaced(r):
 			// An old observation counts too, because it may come from a monthly job. It doesn't count if its clients have since changed to
 			// another value, such as a newer API version after an upgrade.
@@ -160,8 +167,9 @@ func Judge(c Input) []Finding {
 
 func (j *judge) isRecent(r Row) bool { return j.Now.Sub(r.Last) <= waves.Recent }
 
-// isCurrent reports whether clients still rely on the login, API version or other value in r. If so, a switch is forbidden unless the
-// destination supports that value. A value that only a nightly job uses still counts.
+// isCurrent reports whether clients still rely on the login, API version or other value in r. That is so if a client has used the value in
+// the last 25 hours, and has not changed to another value since. The 25 hours cover nightly jobs. If the destination doesn't support a
+// current value, a switch is forbidden.
 func (j *judge) isCurrent(r Row) bool { return j.isRecent(r) && !j.latest.replaced(r) }
 
 // reportUnmet adds a finding that the destination would refuse the clients in rows. It does nothing if rows is empty. why is the text that
@@ -199,8 +207,8 @@ func (j *judge) reportUnknown(gate, unknown, cause, remedy string, command probl
 	})
 }
 
-// checkMissingData warns if the list of what clients rely on is incomplete. An instance may not have reported yet, or may have dropped
-// observations for lack of room.
+// checkMissingData warns if Lockstep may not know all the logins, API versions and topics that the clients use. An instance may not have
+// reported on its clients yet, or may have left some data out for lack of room.
 func (j *judge) checkMissingData() {
 	if len(j.Seen.Silent) > 0 {
 		j.reportUnknown(GateSettings, unknownNeeds,
@@ -234,9 +242,9 @@ func describeClients(rows []Row) string {
 			groups = append(groups, quoted(r.Name))
 		}
 
-		// The message includes the client library if the operator has to upgrade the library. This applies to Speaks and Unserved, because
-		// the library chooses the API versions. It also applies to a wrong SCRAM nonce, which librdkafka sends before 2.6.1 and Kafka 4
-		// refuses.
+		// Name the client's library in the message if the operator has to upgrade it. That is so for an unsupported API version (the kinds
+		// Speaks and Unserved), because the library chooses the versions. It is also so for a wrong SCRAM nonce. librdkafka before 2.6.1
+		// sends such a nonce, and Kafka 4 refuses it.
 		wrongNonce := r.Kind == LogsIn && r.Value == WrongNonce
 		libraryMatters := r.Kind == Speaks || r.Kind == Unserved || wrongNonce
 		for _, c := range r.Clients {

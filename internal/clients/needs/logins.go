@@ -97,16 +97,17 @@ func (j *judge) loginStatusOf(r Row) loginStatus {
 		// A client is currently logged in with this user name. The destination lists only other users, and has never accepted the login.
 		return userMissing
 	case works && (!namelessWrongNonce || !j.Destination.hasKafka4()):
-		// The destination has accepted the login. That is not enough if the destination runs Kafka 4, and the client's library is unnamed
-		// and sends a wrong SCRAM nonce. All unnamed libraries share one result, so the accepted login may have come from another, correct
-		// library.
+		// The destination has accepted the login, so the login works. The condition excludes a library that sends no name and a wrong SCRAM
+		// nonce, if the destination runs Kafka 4. Results are stored by library name, so the accepted login may have come from another
+		// nameless library that sends a correct nonce.
 		return loginWorks
 	case r.Value == WrongNonce && j.Destination.hasKafka4():
 		return nonceRefused
 	case no != "":
 		return loginRefused
 	case r.SCRAM() && j.destResults.logins[r.Login]:
-		// The login has worked with another library. The source accepts both libraries, so both use the same password.
+		// The destination has accepted this user from a client with another library. Both clients log in successfully at the source, so
+		// they have the same password.
 		return loginWorks
 	case r.Triable() && !swapsLogins(j.Routes.of(r.Login)) && !j.destResults.withheld[r.Gist()]:
 		return untried
@@ -114,7 +115,8 @@ func (j *judge) loginStatusOf(r Row) loginStatus {
 	return untriable
 }
 
-// ProvenBefore reports whether some instance has not yet finished the test logins that were requested at the given time.
+// ProvenBefore reports whether some instance's results for the logins in its users file are outdated. requested is the time at which all
+// instances were told to test these logins again. An instance's results are outdated until it has finished those tests.
 func (s Observations) ProvenBefore(requested time.Time) bool {
 	return slices.ContainsFunc(s.Proofs, func(p LoginReport) bool { return len(p.Ways) > 0 && p.Asked.Before(requested) })
 }
@@ -134,8 +136,8 @@ func AwaitsTrials(c Input, since time.Time) bool {
 	if c.Seen.ProvenBefore(since) {
 		return true
 	}
-	// stillRefused takes a row of the kind Connects, which has only a login's mechanism and certificate. If the destination has refused
-	// that combination before, a new test must show whether the problem has been fixed.
+	// stillRefused reports whether the destination has refused a combination of SASL mechanism and certificate, and no front has tested
+	// that combination again yet. A new test must show whether the problem has been fixed.
 	stillRefused := func(r Row) bool {
 		if !j.testedByFront(r) || r.Last.Before(since) {
 			// No front tests this login, because Lockstep swaps it, or because no client has used it since the given time.
@@ -153,11 +155,11 @@ func AwaitsTrials(c Input, since time.Time) bool {
 			return false // The login can't be tested, or has been tested already.
 		}
 
-		// A test of the same login with another client library is normally enough. franz-go 1.20 sends its name only on its first
-		// connections, so a test under that name would never happen.
+		// Fronts test each login separately for each client library's name, but one test of the login is normally enough. Waiting for every
+		// name could take for ever, because franz-go 1.20 sends its name only on its first connections.
 		//
-		// There are two exceptions. A library that sends a wrong nonce needs its own test, because Kafka 4 refuses the library whatever the
-		// password is. A library that the destination has refused needs its own test too.
+		// Two kinds of library do need their own test. One sends a wrong nonce in its SCRAM login, which Kafka 4 refuses whatever the
+		// password is. The other is a library whose login the destination has refused before.
 		return r.Value == WrongNonce || !users[r.Login] || j.destResults.refusal(r.Need) != ""
 	}
 	return slices.ContainsFunc(j.needs[Connects], stillRefused) || slices.ContainsFunc(j.needs[LogsIn], awaitsTrial)
@@ -192,16 +194,17 @@ func (j *judge) checkLogins() {
 		j.reportUnmet(GateUsers, what, rows, why,
 			"Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
 	})
-	// withoutSASL has the clients that use no SASL, and that the destination could still refuse. route says how Lockstep would connect such
-	// a client to the destination.
+	// A client without SASL has no password that could be wrong, but its connection to the destination can fail for other reasons.
+	// withoutSASL has the clients for which that is possible. route says how Lockstep would connect a client to the destination.
 	withoutSASL := filterRows(j.needs[Connects], func(r Row) bool {
 		route := j.route(r.Login, j.To)
 		if r.Mechanism != "" {
 			return false // The client uses SASL, so its full login with the user name (LogsIn) is checked instead.
 		}
 
-		// The destination may refuse the TLS certificate, which is either the client's own or the listener's certificate for all clients. A
-		// connection may also fail if route.Port is set, because Lockstep's own connections don't use that port and so have not tested it.
+		// The destination may refuse the TLS certificate that Lockstep presents for the client. A non-zero route.Port is a risk too. It
+		// means that clients are connected to a different broker port than Lockstep itself uses, so Lockstep's own connections have not
+		// tested that port.
 		showsCertificate := r.Subject+route.Subject != "" && route.TLS
 		return showsCertificate || route.Port != 0
 	})

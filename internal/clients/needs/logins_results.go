@@ -26,7 +26,7 @@ type Route struct {
 }
 
 // Routes describes how each of Lockstep's listeners connects its clients to each of the two clusters. It is indexed by listener and then by
-// cluster. It is nil if all listeners pass logins through, and use the same broker port as Lockstep itself.
+// cluster. It is nil in the default setup, in which no listener swaps logins or is configured with a different broker port.
 type Routes [][2]Route
 
 // Index returns the index of the listener that a login uses. If that listener has been removed, Index returns 0, for the first listener.
@@ -63,9 +63,9 @@ func (l Login) Claim() Login {
 	return l
 }
 
-// verifiable reports whether n is a complete login that could match an entry of the users file. That file has the passwords and certificate
-// subjects with which Lockstep verifies clients itself. If n.Kind is Connects, n has only a SASL mechanism and a certificate's subject. If
-// n.Kind is LogsIn, n also has the SASL user.
+// verifiable reports whether Lockstep could look up the login in n in its users file. That file has the passwords and certificate subjects
+// with which Lockstep verifies clients itself. A login without SASL must have a certificate's subject. A SASL login must include the user's
+// name, which only the kind LogsIn has.
 func (n Need) verifiable() bool {
 	if n.Mechanism == "" {
 		return n.Kind == Connects && n.Subject != ""
@@ -84,23 +84,24 @@ func (s Observations) Logins() Observations {
 	return s
 }
 
-// Claims collects the logins that each instance must test with the credentials of its users file. These are the logins in s that real
-// clients have used at listeners which swap logins. The parameter into is the set that receives the logins.
+// Claims adds to the set "into" the logins that clients have used successfully at a listener that swaps logins. Each instance must test
+// these logins with the credentials from the users file. The logins are added in the form of [Login.Claim].
 func (s Observations) Claims(w Routes, now time.Time, into map[Login]bool) {
 	for _, r := range s.Rows {
 		if !r.verifiable() || !r.acceptedFromClient() {
 			continue // The users file can't have this login, or no client is known to have logged in with it successfully.
 		}
 
-		// The users file matters only at a listener that swaps logins. A login that no client has used for waves.Memory is ignored.
+		// The users file matters only at a listener that swaps logins. Ignore a login that was last used more than 35 days ago
+		// (waves.Memory).
 		if swapsLogins(w.of(r.Login)) && now.Sub(r.Last) <= waves.Memory {
 			into[r.Claim()] = true
 		}
 	}
 }
 
-// Current returns a copy of s with only the logins and other values that clients still rely on. It omits old observations, and values that
-// their clients have since replaced. These can no longer forbid a switch.
+// Current returns a copy of s that has only the logins, API versions and other things that clients still rely on. Only these can forbid a
+// switch. Current omits old observations, and anything that the clients have since replaced, such as an API version after an upgrade.
 func (s Observations) Current(now time.Time) Observations {
 	s.Rows = filterRows(s.Rows, newJudge(Input{Now: now, Seen: s}).isCurrent)
 	return s
@@ -141,20 +142,20 @@ type Result struct {
 	Felt  bool       `json:"felt,omitempty"` // The login has recently failed for a real client too.
 }
 
-// Outcome summarises all the logins for which an instance's test logins had the same result. It has that result, the number of logins, and
-// a few user names for messages.
+// Outcome summarises a set of logins that an instance has tested at one cluster, all with the same result. It has that result, the number
+// of logins, and a few user names for messages.
 type Outcome struct {
 	Result
 	Count int      `json:"count"`
 	Names []string `json:"names,omitempty"` // the names of the first few users
-	// Marks is a sorted concatenation of short hashes, one for each of these logins that a front has observed. The hashes show which logins
-	// the instance has tested, so that an untested login doesn't count as accepted. With hashes in place of long certificate subjects,
-	// 10,000 logins fit into a ledger note.
+	// Marks identifies the logins in this outcome, so that a login that the instance has not tested doesn't count as accepted. It lists
+	// only the logins that real clients have used at a front. It is a sorted concatenation of short hashes, one for each login. User names
+	// and certificate subjects can be long, but with hashes 10,000 logins fit into a ledger note.
 	Marks string `json:"marks,omitempty"`
 }
 
-// Port is the result of testing a broker port to which one of Lockstep's listeners connects its clients. The listener's config key "at"
-// sets that port, in place of the port that Lockstep itself uses.
+// Port is the result of testing whether the brokers can be used at a certain port. By default, Lockstep connects clients to the same broker
+// port that it uses for its own requests. A listener's config key "at" can name a different broker port, which then needs this test.
 type Port struct {
 	Side     epoch.Side `json:"side"`
 	Listener int        `json:"listener"`
@@ -173,7 +174,8 @@ type LoginReport struct {
 	Ways     Routes    `json:"ways"`
 	Ports    []Port    `json:"ports,omitempty"`
 	Outcomes []Outcome `json:"outcomes,omitempty"`
-	// Asked is the time of the latest request to test logins that the instance has carried out completely.
+	// Asked shows how recent the results are. The instances can be requested to repeat their test logins, and Asked is the time of the
+	// latest request that this instance has completed.
 	Asked time.Time `json:"asked,omitzero"`
 
 	Broken string    `json:"broken,omitempty"` // the error, if the instance's users file or a file that it refers to is broken
@@ -181,8 +183,8 @@ type LoginReport struct {
 	Since  time.Time `json:"since,omitzero"`   // when Digest last changed
 }
 
-// Of returns a copy of the report with Instance set. If p is nil, Of returns an empty report. p is nil for an instance that swaps no logins
-// and has no separately configured broker ports.
+// Of returns a copy of the report with Instance set. If p is nil, Of returns an empty report. p is nil for an instance that has nothing to
+// test: no swapped logins, and no specially configured broker ports.
 func (p *LoginReport) Of(instance string) LoginReport {
 	named := *cmp.Or(p, &LoginReport{})
 	named.Instance = instance

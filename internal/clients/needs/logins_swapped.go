@@ -10,16 +10,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// This file checks swapped logins. For a listener that swaps logins, the fronts' observations only show which users the clients log in as.
-// Whether these users work is in each instance's [LoginReport], which has the results of testing the credentials of the users file at both
-// clusters.
+// This file checks swapped logins. The fronts observe which users the clients log in as. Each instance tests those users' credentials from
+// the users file at both clusters, and stores the results in its [LoginReport]. The checks here combine the two.
 
 // rolloutTime is how long the instances' users files may differ before a warning is shown. Kubernetes takes up to two minutes to update a
 // changed Secret in a pod.
 const rolloutTime = 5 * time.Minute
 
-// route returns how Lockstep connects the clients of a login to one cluster: whether it swaps the login, and which port it uses. c.To is
-// the destination.
+// route returns how Lockstep connects a client with the login l to the given cluster: whether it swaps the login, and which broker port it
+// uses.
 func (c *Input) route(l Login, side epoch.Side) Route {
 	switch {
 	case len(c.Routes) > 0:
@@ -55,8 +54,8 @@ func (j *judge) testedByFront(r Row) bool {
 	return !swapsLogins(j.Routes.of(r.Login))
 }
 
-// reported pairs a value from the instances' reports about logins, such as a problem, with the instances that have reported that value. It
-// lets one message cover all these instances.
+// reported is a value, such as a problem with a login, together with the instances that have reported it. It lets one message cover all
+// these instances.
 type reported[T comparable] struct {
 	what      T
 	instances []string
@@ -166,8 +165,9 @@ func (j *judge) checkSwappedLogins() {
 	})
 	j.reportUnverifiable(filterRows(rows, func(r Row) bool { return j.route(r.Login, j.To).Swap }))
 	rows = filterRows(rows, func(r Row) bool { return r.verifiable() && j.listenerRefusal(r) == "" })
-	// Check the users file's password at the source too. If the source accepts that password, the clients must have the same password. This
-	// matters because, after a switch, Lockstep verifies the clients against the users file.
+	// withPassword has the logins whose passwords go to the source's brokers. For these, also check that the source accepts the password in
+	// the users file. If it does, the file evidently has the password that the clients use. This matters because, after a switch, Lockstep
+	// verifies the clients against the users file.
 	withPassword := filterRows(rows, func(r Row) bool { return r.Mechanism != "" && !j.route(r.Login, j.To.Other()).Swap })
 	for _, d := range slices.Concat(j.loginProblems(rows, j.To), j.loginProblems(withPassword, j.To.Other())) {
 		switch w := d.what; {
@@ -191,14 +191,16 @@ func (j *judge) checkSwappedLogins() {
 		}
 	}
 	j.checkIdleLogins(j.To, rows)
-	// This skips the running clients on their current cluster, because reportLockedOut reports them.
+	// Warn about logins that fail at the source too. The second argument exempts the logins of running clients, because reportLockedOut
+	// reports those.
 	j.checkIdleLogins(j.To.Other(), j.activeSwappedAt(j.To.Other()))
 }
 
 // checkInstances checks each instance's users file and broker ports, regardless of which clients the fronts have observed.
 func (j *judge) checkInstances() {
-	// Each w is about entries of the users file that a cluster has not accepted. w.Swap means that the test used the credentials that
-	// Lockstep swaps in, and not the client's own. w.Felt means that the login has recently failed for a real client too.
+	// Go through the entries of the users file that no front has seen in use, and whose test login has not succeeded. The field Swap is
+	// true if the test used the credentials that Lockstep swaps in, and false if it used the client's own password. The field Felt is true
+	// if the login has recently failed for a real client too.
 	for _, d := range j.unseenLoginProblems() {
 		switch w := d.what; {
 		case w.Felt && w.Side != j.To: // reportLockedOut reports this case.
@@ -207,8 +209,10 @@ func (j *judge) checkInstances() {
 		case w.Swap && w.Side == j.To:
 			j.reportPending(d)
 		case w.Side == j.To || (!w.Swap && w.State != PartlyAccepted):
-			// The test of a client's own password has not succeeded. This is only a warning, because no front has observed these logins, so
-			// the test had to guess their SASL mechanism. PartlyAccepted means that only one of an entry's two passwords works, and is
+			// A test login with the client's own password has not succeeded. Only warn, because the test had to guess the SASL mechanism:
+			// no front has seen these users log in.
+			//
+			// An entry in the users file can have two passwords, and PartlyAccepted means that only one of them works. That state is
 			// reported only for the destination.
 			j.warn(GateUsers, d.messagePrefix()+w.cause, w.remedy, nil)
 		}
@@ -230,7 +234,8 @@ func (j *judge) checkInstances() {
 	j.checkInstancesAgree()
 }
 
-// reportFailingEntries reports entries of the users file whose logins fail, but which no client is using at the moment.
+// reportFailingEntries reports that the test logins of some users in the users file have failed. No client is using these logins at the
+// moment.
 func (j *judge) reportFailingEntries(d reported[loginProblem], blocks bool) {
 	p := problem.Problem{
 		Kind:   KindConfig,
@@ -278,8 +283,8 @@ func (n Need) whyUnverifiable() (why, remedy string) {
 	return "", ""
 }
 
-// checkUsersFiles reports the instances whose users file is broken. A broken file is serious, because the file may be the only place where
-// a user has been revoked.
+// checkUsersFiles reports the instances whose users file is broken. That is serious, because an instance may go on using the users that it
+// loaded earlier. A user who has been removed from the file could then still log in.
 func (j *judge) checkUsersFiles() {
 	var broken []reported[string]
 	for _, p := range j.Seen.Proofs {
@@ -337,7 +342,8 @@ func (j *judge) checkInstancesAgree() {
 			Remedy: "Give all instances the same client_logins and the same listeners in the same order, and restart those that you change.",
 		}})
 	} else if len(behind) > 0 {
-		// This happens only in `lockstep check`, which can be given a configuration that no running instance uses.
+		// The configuration being checked swaps logins or sets broker ports, and some running instances don't. Only `lockstep check` can
+		// find this, because it can be given a configuration that no running instance uses.
 		j.warn(GateUsers, "logins are swapped, or go to another port, in this file but not on "+countAndList("instance", sorted(behind)),
 			"Restart each instance with this file.", nil)
 	}
@@ -355,9 +361,9 @@ func (j *judge) checkInstancesAgree() {
 	}
 }
 
-// lack reports whether other has a special setting for some listener that is missing in w. A special setting is the swapping of logins, or
-// a broker port that differs from Lockstep's own (Port is not 0). w and other each describe the listeners of one instance or configuration
-// file. With such a difference, a client's treatment depends on the instance that it connects to.
+// lack compares the listeners of two instances or configuration files. It reports whether some listener swaps logins in other but not in w,
+// or has a special broker port in other but not in w. With such a difference, a client's treatment depends on the instance that it connects
+// to.
 //
 // lack doesn't compare the ports' numbers, because they may differ between sites.
 func (w Routes) lack(other Routes) bool {
@@ -378,8 +384,9 @@ func (w Routes) lack(other Routes) bool {
 	return false
 }
 
-// reportLockedOut reports the clients that are on the destination and can't use it, according to the instances' test logins. This can
-// happen without any switch. reportLockedOut returns the logins of these clients.
+// reportLockedOut reports the clients that Lockstep sends to the destination, but can't log in or connect there. It finds them from the
+// instances' regular tests of the users file and of the broker ports. Clients can be locked out like this without any switch.
+// reportLockedOut returns the logins of these clients.
 func (j *judge) reportLockedOut() map[Login]bool {
 	named := map[Login]bool{}
 	refuses := func(d reported[loginProblem], clients string) {
@@ -412,9 +419,9 @@ func (j *judge) reportLockedOut() map[Login]bool {
 	return named
 }
 
-// swappedAt returns the observed logins that Lockstep would swap at the given cluster. The logins may have been observed at either cluster.
-// A login counts only if the users file can have an entry for it, and a real client has used it successfully. So a stranger's failed login
-// raises no alarm.
+// swappedAt returns the clients' logins that Lockstep would swap at the given cluster. The fronts may have observed these logins at either
+// cluster. swappedAt omits the kinds of login that the users file doesn't support, such as Kerberos. It also omits logins that have never
+// worked for a real client, so that a stranger's failed login is not reported as a problem.
 func (j *judge) swappedAt(side epoch.Side) []Row {
 	return filterRows(j.Seen.Rows, func(r Row) bool {
 		return r.verifiable() && r.acceptedFromClient() && j.route(r.Login, side).Swap
@@ -422,11 +429,10 @@ func (j *judge) swappedAt(side epoch.Side) []Row {
 }
 
 // activeSwappedAt returns the logins that Lockstep would swap at the given cluster, and whose clients are running. A client counts as
-// running if a front has observed it recently, or if its login has recently failed. The second test is for clients that have only a
-// certificate. While the brokers refuse such a client's user, the fronts store no new observation of the client.
+// running if a front has observed it recently. It also counts as running if its login has recently failed. That rule is for clients that
+// have only a certificate, because the fronts store no observation of such a client while the brokers refuse its swapped login.
 //
-// activeSwappedAt doesn't check whether a client has changed to another login, because clients with different logins can share a default
-// client id.
+// A login stays in the result even if its client id has since used another login, because different clients can share a default client id.
 func (j *judge) activeSwappedAt(side epoch.Side) []Row {
 	return filterRows(j.swappedAt(side), func(r Row) bool {
 		return j.Now.Sub(r.Last) <= activeTimeout || slices.ContainsFunc(j.Seen.Proofs, func(p LoginReport) bool {
@@ -435,7 +441,8 @@ func (j *judge) activeSwappedAt(side epoch.Side) []Row {
 	})
 }
 
-// checkIdleLogins warns about the swapped logins that fail at one cluster. It skips the logins in judged, which another rule checks.
+// checkIdleLogins warns about swapped logins that fail at the given cluster, but that no client currently depends on there. judged lists
+// the logins that clients do depend on. checkIdleLogins skips those, because other checks report them.
 func (j *judge) checkIdleLogins(side epoch.Side, judged []Row) {
 	named := map[Login]bool{}
 	for _, r := range judged {
@@ -448,8 +455,9 @@ func (j *judge) checkIdleLogins(side epoch.Side, judged []Row) {
 	}
 }
 
-// JudgeWithoutFront checks the test logins of an instance that has no front. After a migration, such an instance serves the one remaining
-// cluster. Without a front, the instance has no observations of clients.
+// JudgeWithoutFront returns the problems with the swapped logins and broker ports of an instance that has no front. An instance has no
+// front when a migration is over and only one cluster is left. Only fronts observe clients, so the findings rest on p alone, which has the
+// results of the instance's own test logins.
 func JudgeWithoutFront(p LoginReport, now time.Time) []Finding {
 	j := newJudge(Input{Now: now, To: epoch.SideDestination, Routes: p.Ways, Seen: Observations{Proofs: []LoginReport{p}}})
 	j.reportLockedOut()

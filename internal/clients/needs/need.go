@@ -18,23 +18,29 @@ type Kind string
 // These are the kinds of things that a client can rely on. Each comment says what the client does, and which fields of [Need] have the
 // details.
 const (
-	// The client connects with the SASL Mechanism and the certificate Subject. This part of a login needs no secret.
+	// The client connects with a certain SASL mechanism and TLS certificate (the fields Mechanism and Subject). A front can test these two
+	// at the other cluster without knowing the client's password.
 	Connects Kind = "connects"
-	LogsIn   Kind = "logs_in" // The client logs in with Login and Library. Value may be WrongNonce, Delegated or Fragile.
+	// The client logs in with SASL. The field Login has its identity, and Library has the name of its client library. The field Value is
+	// zero, or marks a special case such as a delegation token.
+	LogsIn Kind = "logs_in"
 
 	Speaks   Kind = "speaks"   // The client uses version Value of API, on a connection on which it has sent ApiVersions.
 	Assumes  Kind = "assumes"  // The client uses version Value of API, on a connection on which it has not sent ApiVersions.
 	Unserved Kind = "unserved" // The client uses version Value of API, which the front doesn't support.
-	Protocol Kind = "protocol" // The client uses the group protocol whose heartbeat request is API.
+	// The client uses a certain group protocol. The field API has the key of that protocol's heartbeat request.
+	Protocol Kind = "protocol"
 
 	TransactionTimeout Kind = "transaction_timeout" // The client's transaction timeout is Value milliseconds.
 	SessionTimeout     Kind = "session_timeout"     // The client's session timeout is Value milliseconds.
 	Assignor           Kind = "assignor"            // The client requests the server-side assignor Name.
 	Members            Kind = "members"             // The group Name has Value members, and their heartbeat request is API.
-	RequestBytes       Kind = "request_bytes"       // The client sends requests of Value bytes, rounded down.
-	CommitBytes        Kind = "commit_bytes"        // The client commits offsets with Value bytes of metadata, rounded down.
-	Replicas           Kind = "replicas"            // The client creates a topic with Value replicas.
-	Deletes            Kind = "deletes"             // The client deletes topics.
+	// The client sends requests of Value bytes. Value is rounded down to its four leading bits.
+	RequestBytes Kind = "request_bytes"
+	// The client commits offsets with Value bytes of metadata. Value is rounded down to its four leading bits.
+	CommitBytes Kind = "commit_bytes"
+	Replicas    Kind = "replicas" // The client creates a topic with Value replicas.
+	Deletes     Kind = "deletes"  // The client deletes topics.
 	// The client requests the metadata of the missing topic Name, which may create the topic.
 	Creates Kind = "creates"
 
@@ -49,7 +55,9 @@ const (
 const (
 	WrongNonce = 1 + iota // The client's last SCRAM message doesn't repeat the broker's nonce.
 	Delegated             // The client logs in with a delegation token.
-	Fragile               // The client's library could fail if a front sent one of its logins to the other cluster as a test.
+	// A front must not test this login. The test would divert one of the client's logins to the other cluster, and the client's library
+	// might not recover from that.
+	Fragile
 )
 
 // ByID is the prefix of [Need.Name] for a topic of which the front knows only the id. The id follows in hexadecimal digits.
@@ -68,8 +76,9 @@ func (k Kind) isSentOnce() bool {
 	return k == TransactionTimeout || k == SessionTimeout || k == Assignor
 }
 
-// isExclusive reports whether a client has only one value of this kind at a time, such as one login. A newer value then replaces the older
-// value, which would otherwise go on forbidding a switch.
+// isExclusive reports whether k is something of which a client has only one at a time, such as a login or a session timeout. If a client
+// changes to a new value, the old value is ignored. Otherwise a switch would stay forbidden because the destination lacks something that
+// the client no longer uses.
 func (k Kind) isExclusive() bool {
 	switch {
 	case k.isLogin() || k.isSentOnce():
@@ -80,8 +89,9 @@ func (k Kind) isExclusive() bool {
 	return k == Protocol // A client's group has one protocol.
 }
 
-// lastsWithConn reports whether a client keeps relying on something of this kind, such as a login, until its connection closes. The other
-// kinds are single events. The use of a transactional id is an event too, because some clients use a new id for each transaction.
+// lastsWithConn reports whether k is something that a client relies on until its connection closes, such as a login. Other things, such as
+// the deletion of a topic, count as in use only at the time of the request. So does a transactional id, because some clients use a new id
+// for each transaction and never return to the old ids.
 func (k Kind) lastsWithConn() bool { return k.isExclusive() || k == Writes || k == Reads || k == Joins }
 
 // Login is the identity with which a client authenticates: its SASL mechanism and user, and the subject of its TLS certificate. It never
@@ -89,8 +99,9 @@ func (k Kind) lastsWithConn() bool { return k.isExclusive() || k == Writes || k 
 type Login struct {
 	Mechanism string `json:"mechanism,omitempty"` // the SASL mechanism
 	User      string `json:"user,omitempty"`      // the SASL user; empty if the mechanism hides the user
-	// Subject is the subject of the TLS certificate that the front passes on to the brokers. If some listener swaps logins or has its own
-	// broker port ([Routes]), Subject is exactly the subject of the client's own certificate.
+	// Subject is the subject of a TLS certificate. By default, this is the certificate that the front presents to the brokers for the
+	// client. But if some listener swaps logins or has its own broker port ([Routes]), that certificate can differ between the clusters.
+	// Subject then comes from the client's own certificate.
 	Subject  string `json:"subject,omitempty"`
 	Listener int    `json:"listener,omitempty"` // the index of the client's listener in [Routes]
 }
@@ -127,14 +138,15 @@ func (n Need) Triable() bool {
 	return n.SCRAM() || n.Repeatable()
 }
 
-// Gist returns the key by which a cluster's acceptances and refusals of the same login or request are matched. The key is n without the
-// fields that can differ between an acceptance and a refusal.
+// Gist returns n in a form that is the same whether a cluster has accepted or refused the login or request. It clears the fields that can
+// differ between the two cases. The result serves as a map key, to find out whether an acceptance or a refusal came last.
 func (n Need) Gist() Need {
 	switch {
 	case n.Kind == LogsIn && n.Repeatable():
 		n.Library = ""
 	case n.Kind == LogsIn:
-		n.Value = 0 // The broker may refuse the login before the client has sent its nonce.
+		// Value may be WrongNonce, but that is unknown if the broker refuses the login before the client's last SCRAM message.
+		n.Value = 0
 	}
 	return n
 }
@@ -142,12 +154,13 @@ func (n Need) Gist() Need {
 // These are the values of [Key.Refusal] that are not Kafka errors.
 const (
 	Closed = "a closed connection" // The broker closed the connection instead of responding.
-	// The front didn't test the login, because a test would have sent the secret over a less secure connection.
+	// The front didn't try the client's login at the other cluster. Its connection to that cluster is less secure than the client's
+	// connection, and could expose the secret.
 	Withheld = "withheld"
 )
 
-// Key identifies a row in the table of what clients rely on. It has one such thing, for example a login or an API version. It also says at
-// which front and cluster this was observed, and whether that cluster refused it.
+// Key identifies one observation of what clients rely on, such as a login or an API version. Besides that login or version, it has the
+// front that observed it, the cluster that it was sent to, and that cluster's refusal, if any. It is the key of a [Row].
 type Key struct {
 	Front string     `json:"front"` // the client's wave, or else its mirror
 	Side  epoch.Side `json:"side"`
@@ -174,9 +187,9 @@ type ExampleClient struct {
 	At      time.Time `json:"at"`
 }
 
-// Row is an entry in the table of what clients rely on. It has one such thing, for example a login or an API version, with one cluster's
-// response and a few example clients. The table has no row for each client, so applications that use new client ids at each start don't
-// fill it.
+// Row is an observation that clients rely on something, such as a login or an API version. It has one cluster's response and a few example
+// clients. All clients that rely on the same thing share one Row. So the number of rows doesn't grow when applications use new client ids
+// at each start.
 type Row struct {
 	Key
 	Open    bool            `json:"open,omitempty"`  // A connection that relies on the need is still open.
@@ -227,10 +240,12 @@ func later(a, b time.Time) time.Time {
 // Observations is a snapshot of what the fronts' clients rely on, such as logins and API versions, as observed by one instance or by all
 // instances. It also has the results of the instances' test logins. The checks before a switch compare it with the other cluster.
 type Observations struct {
-	Rows   []Row         `json:"rows"`
-	Missed time.Time     `json:"missed,omitzero"` // when a need was last dropped for lack of room
-	Silent []string      `json:"-"`               // the instances that have a front, but have stored no report in the ledger
-	Proofs []LoginReport `json:"-"`               // the report of each running instance that has a front
+	Rows []Row `json:"rows"`
+	// Missed is when an observation was last dropped because of a size limit, which left Rows incomplete.
+	Missed time.Time `json:"missed,omitzero"`
+	Silent []string  `json:"-"` // the instances that have a front, but have stored no report in the ledger
+	// Proofs has the results of the test logins of each running instance that has a front.
+	Proofs []LoginReport `json:"-"`
 }
 
 // Merge combines several Observations. The result has one row for each key, and the rows are sorted.
@@ -253,8 +268,9 @@ func Merge(parts ...Observations) (all Observations) {
 	return all
 }
 
-// Of returns a copy of s that has only the rows of one mirror or wave. sel may be nil. A client belongs to the wave that selects it now,
-// even if the client was observed before that wave was configured.
+// Of returns a copy of s that has only the observations of one mirror's or wave's clients. sel has the patterns that assign clients to
+// waves, and may be nil if there are no waves. A client belongs to the wave whose patterns match it now, even if the client was observed
+// before that wave was configured.
 func (s Observations) Of(mirror string, sel *waves.Selection) Observations {
 	waveOf := map[clients.Client]string{} // a cache, because a client appears in many rows
 	belongs := func(c ExampleClient) bool {
@@ -271,7 +287,8 @@ func (s Observations) Of(mirror string, sel *waves.Selection) Observations {
 		case r.Tried:
 			return true // A front has tested this login at the other cluster, and the result applies to every wave.
 		case r.More && r.Front == mirror:
-			// The row lists only some of its clients. The unlisted clients may belong to the wave under which the row was stored.
+			// r.Front is the wave that the clients belonged to when they were observed. The row lists only some of its clients, and the
+			// unlisted clients may still belong to that wave.
 			return true
 		}
 		return slices.ContainsFunc(r.Clients, belongs)
@@ -316,8 +333,8 @@ func filterRows(rows []Row, keep func(Row) bool) (kept []Row) {
 // client has since replaced. Such values no longer matter for a switch.
 type latestNeeds map[needSlot]latestNeed
 
-// needSlot is the key of [latestNeeds]. It identifies one setting of which a client has only one value at a time, such as the client's
-// login or its version of one API.
+// needSlot identifies one setting of one client, such as the client's login or its version of one API. A client has only one value for such
+// a setting at a time. needSlot is the map key under which the latest value is stored.
 type needSlot struct {
 	kind Kind
 	api  int16
@@ -342,8 +359,9 @@ func latestNeedsIn(rows []Row) latestNeeds {
 	s := latestNeeds{}
 	for _, r := range rows {
 		for _, c := range r.Clients {
-			// Keep the newest value for each client id and kind, but only if the brokers accepted the value from the client itself. A
-			// refused request, or a front's test, doesn't show that the client has given up its older value.
+			// For each client id, keep the login, API versions and timeouts that it used last. Count only what the brokers accepted from
+			// the client itself. A refused request, or a test login that a front has made, doesn't show that the client has given up its
+			// older value.
 			if k := slotOf(r.Need, c); r.Kind.isExclusive() && r.acceptedFromClient() && c.At.After(s[k].at) {
 				s[k] = latestNeed{r.Need, c.At}
 			}
@@ -352,8 +370,8 @@ func latestNeedsIn(rows []Row) latestNeeds {
 	return s
 }
 
-// replaced reports whether all clients of a row have disconnected, and have since used another value of the same kind, such as a newer API
-// version.
+// replaced reports whether the clients in r have given up the login, API version or timeout that r describes. That is so if all of them
+// have disconnected, and have since used a different one, such as a newer API version.
 func (s latestNeeds) replaced(r Row) bool {
 	return !r.Open && r.Kind.isExclusive() && !slices.ContainsFunc(r.Clients, func(c ExampleClient) bool {
 		next := s[slotOf(r.Need, c)]

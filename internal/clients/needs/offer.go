@@ -29,7 +29,7 @@ type Offer struct {
 	Users      map[string][]string // the SCRAM mechanisms of each user
 	Rights     *Rights
 	Durability *Durability
-	Groups     []Need // the number of members of each of the cluster's groups; Kind is Members
+	Groups     []Need // Groups lists the cluster's groups. In each element, Name is the group and Value is its number of members.
 }
 
 // Topic is the id and the replication factor of a topic, from a cluster's Metadata response. It is used to compare the topic between the
@@ -71,8 +71,8 @@ type Offers struct {
 // bothRead reports whether both clusters have responded at least once.
 func (o *Offers) bothRead() bool { return len(o.Source.APIs) > 0 && len(o.Destination.APIs) > 0 }
 
-// FillFrom copies the fields that could not be read this time from an earlier Offer. Otherwise a slow response could make a failing check
-// pass.
+// FillFrom fills the gaps in o with the values of an earlier Offer. A gap is a field that could not be read this time. Checks skip what is
+// missing, so without FillFrom a request that timed out could make a failing check pass.
 func (o *Offer) FillFrom(earlier Offer) {
 	if o.Settings == nil {
 		o.Settings = earlier.Settings
@@ -150,8 +150,8 @@ func (o *Offer) Tool(tool string, args ...string) problem.Command {
 	return c.With(args...)
 }
 
-// resolveTopicIDs returns a copy of rows in which topic ids are replaced with topic names. Newer requests contain only a topic's id. The
-// row's Name then consists of ByID and that id, and would match no ACL.
+// resolveTopicIDs returns a copy of the fronts' observations in which topic ids are replaced with topic names. Newer requests contain only
+// a topic's id. A front stores such a topic under the prefix [ByID] and the id, and that name would match no ACL.
 func (o *Offers) resolveTopicIDs(rows []Row) []Row {
 	var names map[string]string
 	rows = slices.Clone(rows)

@@ -14,12 +14,13 @@ const (
 	// refusalLife is how long a refusal is reported after it last occurred. The time is long, because many applications exit at the first
 	// refusal and send no further requests.
 	refusalLife = time.Hour
-	// minClosesForRefusal is how many closed connections count as a refusal. Fewer may only mean that a broker is restarting.
+	// minClosesForRefusal is how often a cluster must close a client's connection without responding before the client counts as refused.
+	// Fewer closes may only mean that a broker is restarting.
 	minClosesForRefusal = 3
 )
 
-// clusterResults is an index of the logins, API versions and other client requests that one cluster has accepted or refused, with the
-// times. It is used to look up the cluster's latest response to each of them. The keys come from [Need.Gist].
+// clusterResults says when one cluster last accepted and last refused each thing that clients rely on, such as a login or an API version.
+// It is used to find out whether the cluster's latest response was a refusal.
 type clusterResults struct {
 	accepted map[Need]time.Time
 	refused  map[Need]Row // the latest refusal of each need
@@ -47,7 +48,8 @@ func resultsAt(rows []Row, side epoch.Side) clusterResults {
 		case r.Kind.isSentOnce():
 			accept(n, r.lastRequested())
 		default:
-			// An accepted login or API version stays accepted while its connection is open. So a stranger's wrong password doesn't make a
+			// Whichever is later, the acceptance or the refusal, decides whether a login or API version works. r.Last is the current time
+			// while a connection is open, so the acceptance stays the later one. A stranger's wrong password therefore doesn't make a
 			// logged-in user count as refused.
 			accept(n, r.Last)
 		}
@@ -85,7 +87,8 @@ func JudgeAfterSwitch(c Input, moved time.Time) []Finding {
 		case r.Kind == Creates && j.neverCreated(r):
 			return uncreated
 		case r.Refusal == Closed && (r.Times < minClosesForRefusal || !r.Last.After(c.UnreachableAt)):
-			// A load balancer also closes connections while the brokers are down.
+			// Ignore closed connections if they are few, or if Lockstep itself has since failed to reach the cluster. They need not be
+			// refusals, because a load balancer closes connections while the brokers are down.
 		case !worked, before.refused[n].Refusal == r.Refusal && !r.Kind.isLogin():
 		case r.Last.After(j.destResults.accepted[n]) && (!r.Kind.isSentOnce() || !j.latest.replaced(r)):
 			// Report a refused login even if its client id has since used another login, because different clients can share a default
@@ -117,7 +120,8 @@ func JudgeAfterSwitch(c Input, moved time.Time) []Finding {
 	return j.found
 }
 
-// reportRefusedByLockstep reports the clients whose logins Lockstep itself has refused, because it swaps logins for the destination.
+// reportRefusedByLockstep reports the clients that Lockstep itself has refused. This can happen where logins are swapped for the
+// destination, because Lockstep then verifies the clients' credentials.
 func (j *judge) reportRefusedByLockstep(rows []Row) {
 	const unlisted = "the users file lacks the entry or the password"
 	forEachGroup(rows, func(r Row) string {
@@ -140,8 +144,8 @@ func (j *judge) reportRefusedByLockstep(rows []Row) {
 	})
 }
 
-// neverCreated reports whether a client is waiting in vain for a topic to be created automatically. That is the case if the source would
-// have created the topic, and the destination won't. r says that the client has requested the metadata of the missing topic r.Name.
+// neverCreated reports whether a client is waiting in vain for the missing topic r.Name to be created automatically. That is the case if
+// the source would have created the topic, and the destination won't. The caller must pass a row of the kind [Creates].
 func (j *judge) neverCreated(r Row) bool {
 	_, exists := j.Destination.Topics[r.Name]
 	switch {
@@ -159,9 +163,9 @@ func (j *judge) neverCreated(r Row) bool {
 	})
 }
 
-// CountAwaitedLogins counts the logins that were in use at a switch, and that the destination has neither accepted nor refused since. The
-// report of a switch waits briefly for these logins. moved is the time of the switch, and c.To is the destination. Each row is one login
-// with one client library at one cluster.
+// CountAwaitedLogins counts the logins that clients were using when they were switched, and that the destination has neither accepted nor
+// refused since. A switch waits briefly for these logins before it reports its result. moved is the time of the switch, and c.To is the
+// destination.
 func CountAwaitedLogins(c Input, moved time.Time) int {
 	rows := filterRows(c.Seen.Rows, func(r Row) bool { return r.Kind == LogsIn && !r.Tried && !r.Last.Before(moved) })
 	responded := map[Need]bool{}
@@ -176,15 +180,15 @@ func CountAwaitedLogins(c Input, moved time.Time) int {
 	for _, r := range rows {
 		switch {
 		case r.Refusal != "":
-			// No working client used a refused login, so the login is not expected at the destination.
+			// This login was refused, so it doesn't show that a working client exists. Don't wait for it.
 		case !users[r.Login]:
 			awaited[r.Login] = true // The destination has not seen this login with any library.
 		case r.Value == WrongNonce && !responded[r.Gist()]:
-			// librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses. So such a library is awaited even if
-			// the same user has logged in with another library.
+			// librdkafka before 2.6.1 sends a wrong nonce in its SCRAM login, which Kafka 4 refuses. So wait for a login from this very
+			// library, even if the same user has logged in with another library.
 			//
-			// Other libraries are not awaited separately. franz-go 1.20 sends its name only on its first connections, so a login under that
-			// name would be awaited for ever.
+			// Don't do so for all libraries. franz-go 1.20 sends the library's name only on its first connections, so that name would never
+			// reach the destination.
 			awaited[r.Login] = true
 		}
 	}

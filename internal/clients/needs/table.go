@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// MaxRows is the maximum number of rows that a table has for each [Kind], such as logins or written topics. All refusals together have one
-// further limit of this size. The limits are separate so that many topics can't displace a login.
+// MaxRows limits the size of a [Table], which stores what clients rely on. Each [Kind], such as logins or written topics, may have this
+// many rows, so that many topics can't displace a login. Rows about requests that a cluster has refused are counted separately, and share
+// one limit of the same size.
 const MaxRows = 2000
 
 // Table collects the needs that one instance's fronts observe, for the checks before a switch. A need is something that a client relies on,
@@ -21,16 +22,17 @@ const MaxRows = 2000
 // The zero value is ready for use, and a Table is safe for concurrent use. No method holds the lock for longer than it takes to copy the
 // rows, so an event loop may call the methods.
 type Table struct {
-	mu      sync.Mutex
-	rows    map[Key]*tableRow
-	counts  map[Kind]int // the number of rows for each result of Key.limitClass
+	mu   sync.Mutex
+	rows map[Key]*tableRow
+	// counts has the number of rows of each kind, to enforce MaxRows. Refused requests are counted under the empty kind.
+	counts  map[Kind]int
 	missed  time.Time
 	refused time.Time // the time of the latest refusal
 	version Version
 }
 
-// Version counts the changes to a [Table] of what clients rely on, so that an instance knows when to write the table to the ledger again. A
-// client that only repeats its requests causes no change.
+// Version counts the changes to a [Table], which stores the logins, API versions and topics that clients use. From the count, an instance
+// knows when to write the table to the ledger again. A client that only repeats its requests causes no change.
 type Version struct {
 	Any    int64
 	Urgent int64 // counts the changes that must reach the other instances at once
@@ -40,7 +42,7 @@ type Version struct {
 // open connections that rely on the row, to show whether the row is still in use.
 type tableRow struct {
 	Row
-	open    int       // the number of open connections that rely on the need
+	open    int       // the number of open connections that rely on this row
 	counted time.Time // when Times last rose
 }
 
@@ -49,7 +51,9 @@ type tableRow struct {
 type ConnNeeds map[*tableRow]struct{}
 
 func (k Key) limitClass() Kind {
-	if k.Refusal != "" && !k.Tried { // Refusals have a separate limit, because anybody can cause them.
+	if k.Refusal != "" && !k.Tried {
+		// Anybody can send requests that brokers refuse. So rows about refused requests have their own size limit, and can't displace other
+		// rows.
 		return ""
 	}
 	return k.Kind
@@ -95,8 +99,9 @@ func (t *Table) Note(k Key, c ExampleClient, conn ConnNeeds) {
 		return
 	}
 
-	// A repeated request doesn't change the version, or the table would be written to the ledger again and again. stale means that this row
-	// has not been used for a minute, and that no open connection relies on it.
+	// A repeated request normally doesn't raise t.version, because each raise makes the instance write the table to the ledger again. The
+	// switch statement below lists the exceptions. stale means that no client has used e for a minute, and that no open connection relies
+	// on e.
 	stale := c.At.Sub(e.Last) > time.Minute && e.open == 0
 	// refusedSince means that a cluster has refused some request, of any row, since this row's last request.
 	refusedSince := !t.refused.Before(e.lastRequested())
@@ -104,7 +109,9 @@ func (t *Table) Note(k Key, c ExampleClient, conn ConnNeeds) {
 	case k.Tried:
 		t.bumpVersion(true) // A front has tested a login at the other cluster, and a check may be waiting for the result.
 	case k.Kind.isLogin() && (stale || t.lastAtOtherCluster(e)):
-		t.bumpVersion(true) // A login is in use again after a break or a switch, and the report of a switch waits for such logins.
+		// A login is in use again after a break, or has moved to this cluster. This is urgent, because a switch waits for the moved
+		// clients' logins before it reports its result.
+		t.bumpVersion(true)
 	case stale:
 		t.bumpVersion(false) // Without an update, the other instances would assume that no client relies on this row any more.
 	case refusedSince || k.Refusal != "":
@@ -139,8 +146,8 @@ func (e *tableRow) countRefusal(refused time.Time) {
 	e.counted = refused
 }
 
-// lastAtOtherCluster reports whether clients last used the login in e at the other cluster, and not at e's cluster. The report of a switch
-// waits until such logins reach the new cluster.
+// lastAtOtherCluster reports whether clients have used the login in e more recently at the opposite cluster than at e.Side. If so, a login
+// at e.Side means that a client has just moved there. A switch waits for such logins before it reports its result.
 func (t *Table) lastAtOtherCluster(e *tableRow) bool {
 	k := e.Key
 	k.Side = k.Side.Other()
@@ -148,7 +155,8 @@ func (t *Table) lastAtOtherCluster(e *tableRow) bool {
 	return other != nil && other.lastRequested().After(e.lastRequested())
 }
 
-// Release is called when a client connection closes. It stores that the connection no longer relies on the rows in conn, and empties conn.
+// Release is called when a client connection closes. conn has the logins, API versions and other things that the connection has relied on.
+// Release stores that the connection no longer uses them, and empties conn.
 func (t *Table) Release(conn ConnNeeds, at time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -196,15 +204,16 @@ func (t *Table) Seen(now time.Time) Observations {
 	return s
 }
 
-// Tend removes the rows that are too old, and the oldest rows of each kind that is near its limit. It also refreshes the rows for the
-// timeouts and assignors of clients that are still connected.
+// Tend removes old observations from the table. If the rows of one [Kind] are close to MaxRows, it also removes the oldest of those rows.
+// It keeps and refreshes the observed timeouts and assignors of clients that are still connected.
 func (t *Table) Tend(now time.Time, connected func(clients.Client) bool) {
 	rows := t.Seen(now).Rows
 	slices.SortFunc(rows, func(a, b Row) int { return b.Last.Compare(a.Last) })
 	next := latestNeedsIn(rows)
 	counts := map[Kind]int{}
-	// A connected client id doesn't show that a timeout is still in use, because other applications on the host may have the same default
-	// client id. So also require that some client has recently used transactions or groups.
+	// The loop below keeps a client's session timeout, transaction timeout and assignor while its client id is connected. But the
+	// connection could belong to another application on the host, with the same default client id. So inUse adds a condition: some client
+	// must recently have used transactions (for the transaction timeout) or groups (for the other two).
 	inUse := map[Kind]bool{}
 	for _, r := range filterRows(rows, func(r Row) bool { return now.Sub(r.Last) <= waves.Recent }) {
 		if r.API == kmsg.EndTxn.Int16() {

@@ -22,9 +22,10 @@ type jaas struct {
 	options map[string]string
 }
 
-// These expressions split JAAS text into the same tokens as java.io.StreamTokenizer does for Kafka's JaasConfig and Java's ConfigFile. A
-// character outside a word, a string or a comment is a token of its own. They also accept a comment that begins with #, which Java rejects,
-// because the meaning of such a comment is obvious.
+// These expressions split JAAS text into tokens. The tokens are the same as those of java.io.StreamTokenizer in Kafka's JaasConfig and
+// Java's ConfigFile. A character outside a word, a string or a comment is a token of its own.
+//
+// There is one difference: Java rejects a comment that begins with #. Lockstep accepts such a comment, because its meaning is obvious.
 var (
 	jaasToken = regexp.MustCompile(`^(?:[\x00- ]+|(?://|#)[^\n\r]*|(?s:/\*.*?(?:\*/|$))|("(?:[^"\\\n\r]|\\.)*"|'(?:[^'\\\n\r]|\\.)*'|` +
 		jaasWord + `|.))`)
@@ -112,9 +113,9 @@ func beginsWithOption(t []string) bool {
 	return jaasValue.MatchString(t[0]) && t[1] == "=" && jaasValue.MatchString(t[2])
 }
 
-// parseSection parses a section of a JAAS file, and returns the entry for a SASL mechanism. The section may have one entry for each
-// mechanism. Kafka logs in with all entries, and a mechanism then uses the first credentials of the kind that it needs. An empty mechanism
-// means GSSAPI.
+// parseSection parses a section of a JAAS file, and returns the entry that a Kafka client would use for a SASL mechanism. A section may
+// have several entries, each with a login module. The client uses the first entry whose credentials fit the mechanism, such as the first
+// with a user name for PLAIN. An empty mechanism means GSSAPI.
 func parseSection(text, mechanism string) (jaas, error) {
 	entries, err := jaasEntries(text)
 	if err != nil {

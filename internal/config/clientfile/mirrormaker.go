@@ -112,8 +112,9 @@ func (f *Flow) warn(format string, args ...any) {
 	f.Warnings = append(f.Warnings, fmt.Sprintf(format, args...))
 }
 
-// connectorAliases returns the aliases of a connector's source and target clusters. It fails if the user has given different aliases,
-// because a connector has only one flow.
+// connectorAliases returns the aliases of the source and target clusters in a connector's settings. The arguments source and target are the
+// aliases that the user has asked for, and may be empty. A connector copies in only one direction between two clusters, so it is an error
+// if the user has asked for other aliases.
 func (f *Flow) connectorAliases(s settings, path, source, target string) (_, _ string, _ error) {
 	r := newSettingsReader(s, s)
 	from := cmp.Or(r.get("source.cluster.alias"), "source")
@@ -133,8 +134,11 @@ func (f *Flow) connectorAliases(s settings, path, source, target string) (_, _ s
 // maxClusters limits the number of clusters in a MirrorMaker file, because the search for a flow tries every pair of clusters.
 const maxClusters = 100
 
-// chooseAliases chooses a flow from the file of a dedicated MirrorMaker, and returns the aliases of the flow's two clusters. Exactly one
-// flow must match source and target. The keys of all other flows and clusters are marked as used.
+// chooseAliases chooses one replication flow, such as A->B, from the file of a dedicated MirrorMaker. It returns the aliases of the flow's
+// two clusters. The arguments source and target are the aliases that the user has asked for, and may be empty. Exactly one flow must match
+// them.
+//
+// The keys of all other flows and clusters are kept out of the warning about untranslated settings.
 func (f *Flow) chooseAliases(s settings, source, target string) (_, _ string, _ error) {
 	clusters := s.find("clusters")
 	aliases := slices.Compact(slices.Sorted(slices.Values(list(clusters.value))))
@@ -269,7 +273,8 @@ func (f *Flow) mirrorMakerTopics(r *settingsReader, source, target string, alias
 			"End MirrorMaker, and then delete them or see docs/how-to/init.md")
 	case policy == "" || strings.HasSuffix(policy, ".DefaultReplicationPolicy"):
 		separator = cmp.Or(r.get("replication.policy.separator"), separator)
-		// MirrorMaker has copied the topics with this prefix from the destination.
+		// A topic on the source whose name begins with the target's alias is MirrorMaker's own copy of a target's topic. Exclude such
+		// topics, so that they are not copied back.
 		copies = append(copies, regexp.QuoteMeta(target+separator)+".*")
 		f.warn("Topics keep their names, without MirrorMaker's prefix %q", source+separator)
 	default:

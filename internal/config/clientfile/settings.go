@@ -71,8 +71,9 @@ func (s settings) find(keys ...string) (first *property) {
 	return first
 }
 
-// first is like find, for keys that are alternative names of one setting. It also marks a property as overridden if its value differs from
-// the returned property's value.
+// first looks up a setting that has several alternative keys. It returns the property of the first key that is set, or nil. If a later key
+// is set to a different value, that value is ignored. Its property is then marked as overridden, so that the warning about untranslated
+// settings lists it.
 func (s settings) first(keys ...string) *property {
 	first := s.find(keys...)
 	for _, key := range keys {
@@ -110,8 +111,9 @@ func (p *property) name() string {
 	return p.place()
 }
 
-// supportedValues returns a regular expression that matches the values of a key with which Lockstep behaves as the Kafka client would. It
-// covers only the keys for which Lockstep has no equivalent setting, or can't express every value. For other keys, it returns nil.
+// supportedValues returns a regular expression for the values of a Kafka client's setting that Lockstep supports. With such a value,
+// Lockstep behaves as the client would. The result is nil for most keys. An expression exists only where Lockstep has no equivalent
+// setting, or can't express every value.
 func supportedValues(key string) *regexp.Regexp {
 	for end, values := range map[string]string{
 		"store.type":                          `(?i)JKS|JCEKS|PKCS12|PEM`, // Lockstep detects a store's type from its content.

@@ -17,7 +17,8 @@ import (
 func (c *Cluster) translateTLS(r *settingsReader) {
 	t := &c.Login.TLS
 	t.Enabled = true
-	// These keys are only marked as used, because Lockstep detects a store's type from its content.
+	// Lockstep doesn't need the values of these keys, because it detects a store's type from its content. Looking the keys up keeps them
+	// out of the warning about untranslated settings.
 	r.find("ssl.truststore.type", "ssl.keystore.type")
 
 	if p := r.find("ssl.ca.location"); p != nil && p.value == "probe" {

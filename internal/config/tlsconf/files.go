@@ -58,7 +58,8 @@ func (p *fileGroup) read() (content fileContents, state [sha256.Size]byte, first
 		fmt.Fprintf(digest, "%v %d\x00%s", err, len(b), b)
 	}
 	if p.passwords != "" {
-		// The error is ignored, because the fileGroup of the certificate reads the same password file and reports the error.
+		// Here the password file is read for the certificate authorities' files. It is also read together with Lockstep's certificate and
+		// key, and an error is reported there. So the error can be ignored here.
 		content[p.passwords], _ = textfile.ReadSecret("password_file", p.passwords)
 		digest.Write(content[p.passwords])
 	}
@@ -94,8 +95,8 @@ func (p *fileGroup) poll() (changed bool, _ error) {
 		}
 		return p.err == nil, p.err
 	case errors.Is(p.err, ErrOwnCertificate) && p.stablePolls > 2:
-		// ErrOwnCertificate can go away when Lockstep's own certificate changes, even if this group's files stay the same. So every poll
-		// tries again.
+		// The certificate in these files was rejected, because it has the same subject as Lockstep's own certificate. Lockstep's own
+		// certificate may be replaced while these files stay the same. So every poll tries again.
 		p.err = p.loadChanged(content)
 		return p.err == nil, nil
 	case p.stablePolls == emptyPolls && p.emptyOrMissing():

@@ -23,7 +23,8 @@ const (
 	maxCachedCerts = 4096
 )
 
-// These are the reasons for which a verified client gets no certificate.
+// Lockstep issues a certificate with each client's subject, to present to the brokers. These errors say why it refuses to do so for a
+// client whose own certificate is valid.
 var (
 	ErrOwnName = errors.New("it has a name under which Lockstep itself logs in, and would get Lockstep's rights: " +
 		"give the client another common name")

@@ -12,13 +12,16 @@ import (
 //
 // The zero value is ready for use. OwnNames implements [Reloader].
 type OwnNames struct {
-	mu    sync.Mutex
-	names map[string][]Name  // keyed by the user name or the subject from which the names are derived
+	mu sync.Mutex
+	// names has one entry for each of Lockstep's own user names and certificate subjects. The value lists the subject attributes, such as
+	// CN=lockstep, for which a client is refused.
+	names map[string][]Name
 	files map[string]*Client // keyed by the path of the certificate's file
 }
 
-// AddUser adds the user name of a SASL login. The name is stored as a certificate's common name, because brokers usually use the common
-// name as the principal. A certificate with that common name would have the SASL user's rights.
+// AddUser adds a SASL user name of Lockstep to the names that clients must not use. The name is stored as a certificate's common name,
+// because brokers usually use the common name as the principal. A client whose certificate has that common name would get Lockstep's
+// rights, and so must be refused.
 func (o *OwnNames) AddUser(user string) {
 	if user == "" {
 		return
@@ -28,7 +31,8 @@ func (o *OwnNames) AddUser(user string) {
 	o.add("user "+user, namesOf(user))
 }
 
-// HasUser reports whether brokers may map a user name or a subject to the same principal as one of Lockstep's own logins.
+// HasUser reports whether brokers might take the given user for Lockstep itself, and so grant Lockstep's rights. The argument is either a
+// SASL user name, or a certificate's subject as text.
 func (o *OwnNames) HasUser(user string) bool { return slices.ContainsFunc(namesOf(user), o.has) }
 
 func namesOf(user string) []Name {
@@ -39,7 +43,8 @@ func namesOf(user string) []Name {
 	return names
 }
 
-// AddCertificate adds the subject of Lockstep's certificate in a file. If the file changes later, Reload adds the new subject too.
+// AddCertificate adds the subject of Lockstep's own certificate to the names that clients must not use. c holds the certificate, and file
+// is the path from which it was loaded. If the file changes later, Reload adds the new subject too.
 func (o *OwnNames) AddCertificate(file string, c *Client) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -61,7 +66,9 @@ func (o *OwnNames) addSubjects(c *Client) {
 func (o *OwnNames) addSubject(cert *x509.Certificate) {
 	subject, err := subjectOf(cert)
 	if err != nil {
-		return // The subject needn't be stored, because the Issuer refuses any subject that is unreadable or empty.
+		// The subject is unreadable or empty. Lockstep refuses every client with such a subject anyway ([Issuer.Admit]), so the subject
+		// needn't be stored.
+		return
 	}
 	names := []Name{subject}
 	for _, a := range subject {
@@ -96,8 +103,9 @@ func (*OwnNames) Description() string { return "Lockstep's own names" }
 // LoadError implements Reloader.
 func (*OwnNames) LoadError() error { return nil }
 
-// Reload implements Reloader. It adds the subjects of renewed certificates. It never reports a change or an error. The TLS settings of
-// Lockstep's own connections load the same files, and report both.
+// Reload implements Reloader. If one of Lockstep's certificates has been renewed, Reload adds the new subject to the names that clients
+// must not use. It always returns false and nil. Changes and errors are reported by the TLS settings of Lockstep's own connections, which
+// load the same files.
 func (o *OwnNames) Reload() (changed bool, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -131,9 +131,9 @@ func joinLevels(levels [][]string) string {
 	return strings.Join(texts, ",")
 }
 
-// attributeText formats an attribute as a broker does by default (X500Principal.getName). For a rare attribute, Java has no keyword, and
-// writes the encoded bytes of the value. attributeText always uses the usual encoding for such a value, so that equal values give equal
-// texts.
+// attributeText formats an attribute of a certificate's subject as a broker does by default (X500Principal.getName). For a rare attribute,
+// Java has no keyword, and writes the value's ASN.1 bytes in hexadecimal. Those bytes depend on the string type that the certificate uses.
+// attributeText always uses UTF8String, or IA5String for an email address, so that equal values give equal texts.
 func attributeText(oid, value string) string {
 	keyword := javaKeyword(oid)
 	if keyword != "" {

@@ -22,8 +22,10 @@ type Name []attribute
 
 // attribute is one attribute of a certificate's subject, such as the common name, with its value normalised for comparison.
 type attribute struct {
-	oid    string
-	values []string // the texts to which a broker may decode the value, each normalised by [fold]
+	oid string
+	// values holds the attribute's value, normalised by [fold]. It has two entries if brokers may decode the value's bytes in two ways,
+	// depending on their Java version.
+	values []string
 }
 
 const commonName = "2.5.4.3"

@@ -34,8 +34,9 @@ type ClientOptions struct {
 	ServerName         string // the host name to send and to verify; if empty, the dialled host is used
 	SkipHostNameCheck  bool   // skips only the check of the host name; the certificate chain is still verified
 	InsecureSkipVerify bool
-	// Own is set if these options are for connections on behalf of clients. It holds the TLS settings of Lockstep's own connections to the
-	// same cluster. A certificate with the same subject as Lockstep's own is rejected.
+	// Own keeps clients from getting Lockstep's rights. It is set only in the options for connections that Lockstep opens on behalf of
+	// clients. It points to the TLS settings with which Lockstep itself logs in at the same cluster. If the certificate in CertFile has the
+	// same subject as the certificate in Own, loading fails.
 	Own *Client
 }
 
@@ -188,7 +189,7 @@ func sameSubject(a, b tls.Certificate) bool { return bytes.Equal(a.Leaf.RawSubje
 // Subject returns the subjects of the certificates that c may present, joined by "or". It returns "" if c has no certificate.
 func (c *Client) Subject() string { return Subjects(c.current.Load()) }
 
-// Subjects is like [Client.Subject], but works on any tls.Config.
+// Subjects returns the subjects of all certificates in cfg, joined by "or". It returns "" if cfg has no certificate.
 func Subjects(cfg *tls.Config) string {
 	var subjects []string
 	for _, cert := range cfg.Certificates {

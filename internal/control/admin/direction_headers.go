@@ -8,9 +8,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// In an installation at two sites, these HTTP headers specify the direction of mirroring that a message is about. In a response,
-// sourceHeader and destinationHeader name the two clusters, and mirrorHeader names the mirror if it has waves. In a request, mirrorHeader
-// names a wave, and topicHeader names one of a wave's topics.
+// An installation with two sites can mirror in either direction between its clusters. These HTTP headers say which direction a message is
+// about.
+//
+//   - A request can name a wave in mirrorHeader, or a topic in topicHeader. It is then about the direction in which that wave or topic is
+//     currently copied.
+//   - A response names the two clusters in sourceHeader and destinationHeader. If the mirror is divided into waves, mirrorHeader has the
+//     name of the whole mirror.
 const (
 	sourceHeader      = "Lockstep-Source"
 	destinationHeader = "Lockstep-Destination"
@@ -18,7 +22,8 @@ const (
 	topicHeader       = "Lockstep-Topic"
 )
 
-// SetDirectionHeaders sets the response headers that name the source, the destination, and the mirror if it has waves.
+// SetDirectionHeaders sets the response headers that name the source and the destination. For a mirror that is divided into waves, it also
+// sends the mirror's name, so that the client can distinguish that name from the waves' names.
 func SetDirectionHeaders(w http.ResponseWriter, direction sites.Direction) {
 	w.Header().Set(sourceHeader, direction.From)
 	w.Header().Set(destinationHeader, direction.To)
@@ -36,8 +41,8 @@ func (c *Client) SetTarget(cluster, wave string, direction *sites.Direction) {
 	c.direction = direction
 }
 
-// SetTopic makes the client's requests refer to the direction in which the topic is currently copied, unless [Client.SetTarget] has chosen
-// a direction.
+// SetTopic makes the client name a topic in each request. In an installation with two sites, the server then applies the request to the
+// cluster into which that topic is currently copied. A cluster or wave from [Client.SetTarget] takes precedence.
 func (c *Client) SetTopic(topic string) { c.topic = topic }
 
 // TopicOf returns the first topic that a request is about, or "".

@@ -15,7 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// note holds the clients that still connect through an instance.
+// note holds the clients that still connect through an instance. It is the ledger entry that shows, after a detach, which clients have not
+// moved to the brokers yet.
 var note = ledger.Declare[Census]("clients", ledger.PerInstance, "fa9c864").Loose()
 
 const (
@@ -102,7 +103,7 @@ func All(v *ledger.View, now time.Time) Census {
 	return all
 }
 
-// Publish keeps an instance's ledger note up to date while any topic is detached. It returns when ctx ends.
+// Publish keeps the list of an instance's clients up to date in the ledger, while any topic is detached. It returns when ctx ends.
 func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, snapshot func() Census, log *slog.Logger) {
 	var last Census
 	for backoff.Sleep(ctx, pollInterval) {
@@ -131,7 +132,8 @@ func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, s
 func put(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, c Census) error {
 	notes := []*ledger.Note{note.New(id, c)}
 	for _, n := range note.All(v) {
-		// Delete an unreadable note too. Otherwise the status would never report that Lockstep can be switched off.
+		// Delete an unreadable note too. All assumes that such a note's instance had clients until now, so the status would never report
+		// that Lockstep can be switched off.
 		if old, _ := note.Value(v, n.ID); n.ID != id && c.At.Sub(old.At) > IdlePeriod {
 			notes = append(notes, n.Tombstone())
 		}

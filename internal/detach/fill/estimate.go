@@ -16,12 +16,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
+// A detach needs the destination's brokers to end at an offset that is at least as high as the source's. This file computes how far to fill
+// a partition for that.
+//
 // If the source's log has no holes, the copy is filled up to the base offset of the first batch. All its records then have the source's
 // offsets.
 //
-// Holes are not copied, so with each hole the copy's offsets fall further behind the source's. The copy of a log with holes is therefore
-// filled up to the source's end offset, which makes up for all existing holes. It is then filled further by same_offsets.room, for future
-// holes.
+// The destination's broker numbers the copied records without gaps. So with each hole in the source's log, the broker's offsets fall
+// further behind the source's. The copy of a log with holes therefore gets a head start. It is filled up to the source's end offset, which
+// is enough even if the whole log consists of holes. The setting same_offsets.room is added to that, for the holes that the source will get
+// later.
 
 // HasHoles reports whether a source topic that is not compacted has holes. It looks for transactional producers, and reads samples of the
 // logs. So it can miss transactions that ended long ago.
@@ -38,7 +42,8 @@ func HasHoles(ctx context.Context, source *kgo.Client, topic string) (bool, erro
 			filled = append(filled, k.Partition)
 		}
 	}
-	// Brokers before Kafka 2.8 don't support this request. Only the samples are used then.
+	// Brokers before Kafka 2.8 don't support DescribeProducers, so ignore the error. The loop below still looks for holes in parts of the
+	// logs.
 	producers, _ := kadm.NewClient(source).DescribeProducers(ctx, all)
 	transactional := func(p kadm.DescribedProducer) bool { return p.CoordinatorEpoch >= 0 || p.CurrentTxnStartOffset >= 0 }
 	if slices.ContainsFunc(producers.SortedProducers(), transactional) {
@@ -135,11 +140,11 @@ func UsualSpeed(brokers int) Speed {
 	return Speed{Rate: usualRate * float64(n), Streams: n}
 }
 
-// Duration estimates the time for several fills. total is the sum of their offsets, and longest is the number of offsets of the longest
-// fill.
+// Duration estimates the time for several fills. total is the number of offsets in all the fills together, and longest is the number in the
+// longest fill.
 //
-// When only one fill remains, its rate lies between its share of Rate and the whole of Rate, depending on what limits the brokers. The
-// estimate uses the geometric mean of the two.
+// p.Rate is the speed of all concurrent fills together. When only one fill remains, that fill may keep its former speed, or reach all of
+// p.Rate, depending on what limits the brokers. The estimate uses the geometric mean of the two.
 func (p Speed) Duration(total, longest int64) time.Duration {
 	n := float64(max(p.Streams, 1))
 	alone := p.Rate / n * math.Sqrt(min(n, MaxConcurrent))

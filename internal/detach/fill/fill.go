@@ -3,12 +3,13 @@
 // tests whether a cluster allows a fill, and measures its speed. replace.go decides whether a log that has records may be deleted and
 // filled again.
 //
-// A fill that goes too far can't be undone. So every process writes as the same idempotent producer, and uses a batch's offset as its
-// sequence number. The broker then accepts a batch only at the intended offset, even if the batch is a retry or comes from an instance that
-// has been replaced.
+// A fill that goes too far can't be undone, so there are two safeguards. First, every process writes as the same idempotent producer, and
+// uses a batch's offset as its sequence number. The broker then accepts a batch only at the intended offset, even if the batch is a retry
+// or comes from an instance that has been replaced.
 //
-// But the filler's timestamps are so old that the broker expires the producer's state at its next check, within ten minutes. So, in
-// addition, a batch is sent only right after the leader has reported that the log ends at the batch's offset.
+// Second, a batch is sent only right after the leader has reported that the log ends at the batch's offset. This is needed because the
+// broker expires the producer's state at its next check, within ten minutes. The cause is that filler has very old timestamps, which keep
+// it from disturbing look-ups by time.
 package fill
 
 import (
@@ -34,11 +35,11 @@ import (
 const (
 	// firstProducer is the lowest producer id that marks a batch as filler. Neither a broker nor Lockstep gives such an id to a client.
 	firstProducer = math.MaxInt64 - math.MaxInt16
-	// recordsPerBatch is the batch size at which brokers accept the most offsets a second.
+	// recordsPerBatch is the number of empty records in one batch. With this size, a fill advances fastest.
 	recordsPerBatch = 100_000
 	timeout         = 30 * time.Second
 	// maxEndAge is how long the fill relies on an end offset that the leader has reported. Another instance needs longer than that to take
-	// the partition over.
+	// the partition over, so it can't have written to the partition in the meantime.
 	maxEndAge = 3 * time.Second
 	// followerWait is how long the last DeleteRecords request waits for the followers.
 	followerWait = 2 * time.Second
@@ -57,8 +58,9 @@ type Partition struct {
 	Topic     string
 	Partition int32
 	Limit     *ratelimit.Limiter // may be nil
-	// Round selects the filler's producer id. It is 0 for a new partition. A log that is filled again needs a different value, and all
-	// instances that fill the log must use the same value.
+	// Round is added to the producer id with which the fill writes. It is 0 for a partition's first fill. A later fill of the same log
+	// needs a new value, because the broker may still expect the earlier fill's next sequence number. All instances that work on one fill
+	// must use the same value.
 	Round int16
 	// DiscardBelow is the offset below which all records are deleted, whether they are filler or not.
 	DiscardBelow int64
@@ -103,7 +105,8 @@ func (p Partition) findLeader(ctx context.Context) (l leader, err error) {
 // Is reports whether a batch is filler.
 func Is(b protocol.Batch) bool { return b.ProducerID() >= firstProducer }
 
-// fillerEnd returns the end offset of the filler that begins at from. If other records follow the filler, it also returns ErrForeign.
+// fillerEnd reads the fill's empty records, beginning at the offset from, and returns the offset at which they end. If other records follow
+// them, it also returns ErrForeign.
 func (l leader) fillerEnd(ctx context.Context, from int64) (int64, error) {
 	end := l.end
 	err := logread.Each(from, l.end, func(at int64) (logread.Chunk, error) {
@@ -118,7 +121,7 @@ func (l leader) fillerEnd(ctx context.Context, from int64) (int64, error) {
 	return end, err
 }
 
-// Clear deletes the filler that is left, and returns the log's end.
+// Clear deletes any empty records of the fill that are still in the log, and returns the log's end.
 func (p Partition) Clear(ctx context.Context) (end int64, err error) {
 	l, err := p.clear(ctx)
 	return l.end, err
@@ -209,11 +212,11 @@ func (p Partition) Advance(ctx context.Context, target int64, within time.Durati
 	return p.Clear(ctx)
 }
 
-// nextBatch returns the number of records and the timestamp for the next filler batch.
+// nextBatch returns the number of records and the timestamp for the fill's next batch.
 //
-// The timestamp is 0 where possible, for two reasons. First, a look-up by time could miss real records while a segment has deleted filler
-// with a later timestamp. Second, the step from timestamp 0 to the first mirrored batch makes the broker begin a new segment. The broker
-// can then free the filler's disk space.
+// The timestamp is 0 where possible, for two reasons. First, a segment keeps its highest timestamp even after its records are deleted. A
+// later timestamp could lead a look-up by time to the fill's segment, so that it misses the real records. Second, the first mirrored batch
+// is then more than segment.ms newer than the fill, so the broker begins a new segment. The broker can then free the fill's disk space.
 func (p Partition) nextBatch(remaining, most int64) (n, timestamp int64) {
 	switch {
 	case p.NoTimestamp:
@@ -250,8 +253,9 @@ func (l leader) append(ctx context.Context, raw []byte, at int64) error {
 	return nil
 }
 
-// delete advances the log start offset to below. The leader waits for the replicas on all running brokers, even for a replica that is stuck
-// outside the ISR. So a request that times out counts as a success if the leader itself has deleted the records.
+// delete sends a DeleteRecords request for all records below the given offset. The leader waits for the replicas on all running brokers,
+// even for a replica that is stuck outside the ISR. So a request that times out counts as a success if the leader itself has deleted the
+// records.
 func (l leader) delete(ctx context.Context, below int64, wait time.Duration) error {
 	req := kmsg.NewPtrDeleteRecordsRequest()
 	req.TimeoutMillis = int32(wait.Milliseconds())
@@ -284,7 +288,8 @@ func (l leader) delete(ctx context.Context, below int64, wait time.Duration) err
 // again with a new header.
 type fillerBatch struct{ kmsg.RecordBatch }
 
-// build gives the batch n records. They have an empty key, because a compacted topic refuses records without one.
+// build puts n empty records into the batch, for a fill to write. They have an empty key, because a compacted topic refuses records without
+// one.
 func (b *fillerBatch) build(n int32, timestamp int64) error {
 	b.FirstTimestamp = timestamp
 	b.MaxTimestamp = timestamp

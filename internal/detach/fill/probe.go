@@ -19,7 +19,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 )
 
-// TryPolicy has the brokers validate the configs that a compacted topic needs so that its filler can be deleted. It changes nothing. If
+// TryPolicy checks whether a compacted topic can be filled. A fill must delete its empty records again, which needs "delete" in
+// cleanup.policy. TryPolicy has the brokers validate that change, with retention switched off, and changes nothing. If
 // [brokerprobe.Refused] returns true for the error, the topic can't be filled.
 func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
 	all, err := ask.TopicConfigs(ctx, cl, topic)

@@ -21,20 +21,22 @@ const (
 	errLarge  NotReplaceableError = "the copy is too large or too old"
 	errOthers NotReplaceableError = "the copy has records that have diverged, were repeated or were written by others"
 
-	// maxReplacedBytes is the size of the largest copy of a partition that Lockstep replaces without an operator.
+	// maxReplacedBytes limits the size of a partition's copy that Lockstep may delete and mirror again by itself, in order to fill the
+	// partition further. A larger copy needs an operator's decision.
 	maxReplacedBytes = 64 << 20
 )
 
-// Copy describes a partition's mirrored log that Lockstep wants to replace, because the log needs a longer fill. The log is to be deleted,
-// filled and mirrored again within the same partition.
+// Copy describes a partition's mirrored records, as input for the check whether Lockstep may delete them and mirror them again. Lockstep
+// does that when the source's log gets its first holes, because the partition must then be filled further.
 type Copy struct {
 	Log      *epoch.Log
 	From, To int64 // From is where the first fill ended, and To is about where the next fill will end
 	Begun    bool  // an earlier try was interrupted, and may have left its batches in the log
 }
 
-// Replaceable reads the partition, and checks that it contains nothing but a small copy. It returns the end offset up to which it has
-// checked. If the copy must not be replaced automatically, it returns a [NotReplaceableError].
+// Replaceable checks whether Lockstep may delete a partition's mirrored records by itself, in order to fill the partition further and
+// mirror them again. That is allowed only if the partition has few mirrored records, and no other records. Replaceable returns the end
+// offset up to which it has checked. If the records must not be deleted, it returns a [NotReplaceableError].
 func (p Partition) Replaceable(ctx context.Context, c Copy) (end int64, _ error) {
 	l, err := p.findLeader(ctx)
 	if err != nil {
@@ -57,14 +59,15 @@ func (p Partition) Replaceable(ctx context.Context, c Copy) (end int64, _ error)
 	case size <= 0:
 		// The partition has no mirrored records, so deleting it loses nothing, and nothing is copied twice.
 	case c.Begun:
-		// An earlier try may already have hidden or deleted the old copy. The replacement must then be finished, so the limits below don't
-		// apply.
+		// An interrupted try to delete the records and mirror them again may already have hidden or deleted them. That work must be
+		// finished, so skip the remaining checks.
 	case l.start > c.From:
-		// The log no longer begins where the fill ended, so the copy is old enough to have lost records. The operator must decide about
-		// such a copy.
+		// The log no longer begins where the fill ended, so its oldest mirrored records have been deleted, for example by retention. The
+		// operator must decide about such an old copy.
 		err = errLarge
 	case !fitsOneSegment(configs[p.Topic], size, timeRange, c.To-l.end):
-		// The old copy, the filler and the new copy would not fit into one segment, so a search by time could miss records (H35).
+		// The present records, the further fill and the records that are mirrored again would not fit into one segment. A look-up by time
+		// would then search only the segment with the deleted records, and miss the records in the next segment (H35).
 		err = errLarge
 	}
 	return l.end, err
@@ -101,9 +104,11 @@ func (l leader) measure(ctx context.Context, c Copy) (size, timeRange int64, _ e
 	return size, newest - oldest, err
 }
 
-// fitsOneSegment reports whether the old copy, the given number of filler records and the new copy fit into one segment. To find a
-// timestamp, a broker searches only the first segment that has ever had a later timestamp, even in deleted records. So the search would
-// miss any records of the new copy that lie in the next segment.
+// fitsOneSegment reports whether one segment can hold a partition's mirrored records twice, with a fill of the given number of offsets in
+// between. That is the log's content after the records have been deleted and mirrored again.
+//
+// A segment keeps its highest timestamp even after its records are deleted. A look-up by time searches only the first segment whose highest
+// timestamp is late enough. So it would miss any record that was mirrored again into the next segment.
 func fitsOneSegment(c ask.Configs, size, timeRange, offsets int64) bool {
 	filler := Bytes(offsets)
 	if codec := c.Values["compression.type"]; codec != "producer" && codec != "zstd" {

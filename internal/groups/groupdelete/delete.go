@@ -45,9 +45,8 @@ func Offsets(
 	return nil
 }
 
-// ShareOffsets deletes a share group's offsets of some topics. If whole is set and the group has no offsets left, ShareOffsets deletes the
-// group too. It takes topics instead of partitions, because brokers delete a share group's offsets only for whole topics, on the source
-// too.
+// ShareOffsets deletes a share group's offsets of some topics. It takes topics instead of partitions, because brokers can't delete a share
+// group's offsets of single partitions. If whole is set and the group has no offsets left, ShareOffsets deletes the group too.
 func ShareOffsets(ctx context.Context, cl *kgo.Client, group string, topics []string, whole bool) error {
 	del := &kmsg.DeleteShareGroupOffsetsRequest{GroupID: group}
 	for _, t := range topics {

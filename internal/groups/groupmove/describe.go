@@ -97,8 +97,8 @@ func consumerGroup(d seats.ConsumerGroup) Group {
 	return g
 }
 
-// MembersOf returns the member ids of groups that are classic groups, or were until recently. A group is missing from the result if its
-// coordinator could not describe it.
+// MembersOf returns the member ids of classic groups. If the broker has meanwhile converted a group to the consumer protocol (KIP-848),
+// MembersOf returns the members of the converted group. A group is missing from the result if its coordinator could not describe it.
 func MembersOf(ctx context.Context, cl *kgo.Client, names []string) (map[string][]string, error) {
 	members := map[string][]string{}
 	groups, err := describeClassic(ctx, cl, names)

@@ -83,7 +83,8 @@ func checkCoordinator(ctx context.Context, broker kmsg.Requestor, groups []strin
 	r, err := (&kmsg.DescribeGroupsRequest{Groups: groups}).RequestWith(ctx, broker)
 	for i := 0; err == nil && i < len(r.Groups); i++ {
 		if code := r.Groups[i].ErrorCode; code != kerr.GroupIDNotFound.Code {
-			// Brokers also return GROUP_ID_NOT_FOUND for an existing group of a newer type.
+			// GROUP_ID_NOT_FOUND passes the check, because only the group's coordinator returns it. The error doesn't show whether the
+			// group exists: DescribeGroups also returns it for an existing group that is not a classic group.
 			err = kerr.ErrorForCode(code)
 		}
 	}

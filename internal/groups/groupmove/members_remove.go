@@ -23,8 +23,8 @@ const (
 // Describe and Read on the groups. An error in one group doesn't affect the other groups. A removed member that is still running joins
 // again.
 func RemoveReaders(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) (members int, err error) {
-	// A group that is rebalancing and has never committed may read any topic, so its members are removed too. Joining once more costs them
-	// little.
+	// If a group is rebalancing and has never committed, its topics are unknown. Its members are removed too, in case they read a selected
+	// topic. A needless removal does little harm, because the members just join again.
 	groups, err := activeGroupsWhere(ctx, cl, group, func(g Group) bool { return g.MayRead(topic) })
 	members, failed := RemoveMembers(ctx, cl, groups)
 	return members, cmp.Or(failed, err)
@@ -68,8 +68,8 @@ func (g Group) removeMembers(ctx context.Context, cl *kgo.Client) (removed int, 
 	return removed, nil
 }
 
-// sendLeave sends one request that removes the first of the members, or all of them if the protocol allows that. It returns an error code
-// for each member that the request covered.
+// sendLeave sends one request that removes members from the group. For a share group or a streams group, and with LeaveGroup before v3, the
+// request can remove only the first member. sendLeave returns an error code for each member that the request covered.
 func (g Group) sendLeave(ctx context.Context, cl *kgo.Client, members []string) (codes []int16, _ error) {
 	switch g.Kind {
 	case Share:

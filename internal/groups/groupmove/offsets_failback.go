@@ -50,24 +50,25 @@ func Committed(ctx context.Context, cl *kgo.Client, group, topic func(string) bo
 }
 
 // Failback holds the parameters for copying consumer groups' offsets back to the cluster that the groups used before a failover. From is
-// the cluster that the groups leave, and To is the cluster to which they return. Where both clusters have an offset, they must have the
-// same record at that offset. The groups must have no members in To.
+// the cluster that the groups leave, and To is the cluster to which they return. The caller must ensure two things: the clusters' logs
+// agree at every offset that both contain, and the groups have no members on the cluster To.
 type Failback struct {
 	From, To     *kgo.Client
 	Group, Topic func(string) bool
 	// Logs returns the offset mappings of From's mirrored partitions. They are needed because From's brokers store share groups' start
 	// offsets in their own numbering, which differs from the offsets that clients see.
 	Logs LogLookup
-	// AtFailover returns the offset that a group had on both clusters when the clients left To, or -1.
+	// AtFailover returns a group's committed offset at the time of the failover. It returns -1 unless that offset is known to have been the
+	// same on both clusters.
 	AtFailover func(group, topic string, partition int32) int64
 }
 
-// CopyBack copies the groups' offsets from the cluster From to the cluster To, and returns the offsets that it has committed. If one
+// CopyBack copies the groups' offsets from the cluster f.From to the cluster f.To, and returns the offsets that it has committed. If one
 // group's commit is refused, the other groups are still copied.
 //
-// If a group's offset in To is unchanged since the failover, CopyBack applies any change that has happened in From, even a rewind or a
-// deletion. All other offsets only move forward. If the offset in To has changed and is higher, the group has gone on reading in To. Its
-// offset in From is then only an old copy.
+// If a group's offset on f.To is unchanged since the failover, CopyBack applies any change that has happened on f.From, even a rewind or a
+// deletion. If the offset on f.To has changed, the group may have gone on reading there. CopyBack then keeps the higher of the two
+// clusters' offsets.
 func CopyBack(ctx context.Context, f Failback) (Offsets, error) {
 	fromOffsets, toOffsets, err := f.readBoth(ctx, Committed)
 	if err != nil {
@@ -180,11 +181,11 @@ func commitGroups(ctx context.Context, cl *kgo.Client, groups Offsets, commit co
 	return all.Wait()
 }
 
-// deleteAll deletes offsets on the destination cluster (to) that the source cluster (from) no longer lists. gone holds those offsets'
-// partitions by group.
+// deleteAll repeats on the cluster "to" the deletions of group offsets that have happened on the cluster "from". For each group, gone holds
+// the partitions whose offsets "from" no longer lists.
 //
-// A cluster also lists no offsets for a topic that was deleted, or that the user may not describe. The offsets of such a topic must stay,
-// so deleteAll first checks that the source still has each topic.
+// A cluster also lists no offsets for a topic that was deleted, or that Lockstep has no right to describe. The offsets of such a topic must
+// stay. So deleteAll first checks that "from" still has each topic.
 func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.TopicsSet, commit commitFunc) error {
 	adm := kadm.NewClient(from)
 	var all errgroup.Group

@@ -72,8 +72,10 @@ func AnyTopic(ctx context.Context, cl *kgo.Client, groups []string, topic func(s
 }
 
 // readStartsToMove returns the start offsets that share groups should get on the cluster to which they move. A group gets a partition's end
-// offset if it has consumed the whole partition, or if it has no start offset and would begin at the end. The end offsets are read before
-// the groups' state, because a later end would make a group skip the records that were written in between.
+// offset if it has consumed the whole partition, or if it has no start offset and would begin at the end.
+//
+// The end offsets are read first, and the groups' state second. In the opposite order, a group would skip any record that was written
+// between the two reads.
 func readStartsToMove(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Offsets, error) {
 	starts, err := listShareStarts(ctx, from, group, topic)
 	if len(starts) == 0 {
@@ -95,8 +97,8 @@ func readStartsToMove(ctx context.Context, from, to *kgo.Client, group, topic fu
 			end := ends.Of(o.Topic, o.Partition)
 			// beginAtEnd has put this placeholder where the group has no start offset yet, and would begin at the log's end.
 			beginsAtEnd := o.At == epoch.MaxVirtualOffset
-			// A group without lag has consumed everything, but its stored start offset may be lower. It would get those records
-			// again.
+			// A broker stores a new start offset only with the next acknowledgement, so the stored value can be too low although the group
+			// has no lag. Copying that value would deliver the group's last records again.
 			doneBeforeEnd := o.Metadata == noLag && o.At < end.Offset
 			switch {
 			case end.Err == nil && (beginsAtEnd || doneBeforeEnd):
@@ -125,9 +127,11 @@ func (s Snapshot) Commit(ctx context.Context, cl *kgo.Client, logs LogLookup) er
 	return errors.Join(commitGroups(ctx, cl, s.committed, s.commit), err, commitGroups(ctx, cl, starts, commitStarts))
 }
 
-// CommitBack commits a snapshot in the opposite direction to Commit. from is the cluster that holds the mirrored copies, and the snapshot
-// must have been read directly at its brokers. to is the cluster that gets the offsets. An offset beyond the end of that cluster's log is
-// lowered to the end.
+// CommitBack commits the snapshot's group offsets when the groups return from the cluster with the mirrored copies (from) to the other
+// cluster (to). An offset beyond the end of the receiving cluster's log is lowered to that end.
+//
+// The snapshot must have been read directly from the brokers, because CommitBack converts share groups' start offsets from the brokers'
+// numbering.
 func (s Snapshot) CommitBack(ctx context.Context, from, to *kgo.Client, logs LogLookup) error {
 	starts, err := s.starts.translated(ctx, from, logs, translate.Partition.FromBrokers)
 	return errors.Join(clampAndCommit(ctx, to, s.committed, s.commit), err, clampAndCommit(ctx, to, starts, commitStarts))

@@ -26,12 +26,13 @@ func ShareGroups(listed kadm.ListedGroups, group func(string) bool) []string {
 	return slices.DeleteFunc(listed.Groups(), func(name string) bool { return kindOf(listed[name]) != Share || !group(name) })
 }
 
-// noLag is the metadata of a share group's start offset if the group has consumed the whole partition. The start offset that the broker has
-// stored may still lie before the last consumed records.
+// noLag is a flag that ShareStarts puts into the otherwise unused Metadata field of a share group's start offset. It means that the group
+// has consumed the whole partition. The start offset alone doesn't show that, because the broker's stored value can be too low.
 const noLag = "no lag"
 
 // ShareStarts returns share groups' start offsets in the selected topics, and an error for each group that can't be read. A start offset is
-// -1 until the group has acknowledged a record in the partition. The offset's metadata is set if the group has no lag.
+// -1 until the group has acknowledged a record in the partition. If a group has consumed the whole partition, ShareStarts flags that by
+// setting the offset's Metadata field to noLag.
 func ShareStarts(ctx context.Context, cl *kgo.Client, groups []string, topic func(string) bool) (Offsets, map[string]error) {
 	out := Offsets{}
 	failed := map[string]error{}
@@ -185,8 +186,8 @@ func beginAtEnd(ctx context.Context, cl *kgo.Client, group string, starts, other
 	starts.KeepFunc(func(o kadm.Offset) bool { return o.At >= 0 })
 }
 
-// deleteShares deletes a share group's start offsets of some topics in To. It deletes them only if From confirms that the topic exists and
-// that the group has no start offset in the topic.
+// deleteShares deletes a share group's start offsets of some topics on the cluster to which the group returns (f.To). It first checks each
+// topic on the cluster that the group leaves (f.From). The topic must exist there, and the group must have no start offset in it.
 func deleteShares(ctx context.Context, f Failback, group string, topics []string) error {
 	topics, err := existingTopics(ctx, f.From, topics)
 	left, failed := ShareStarts(ctx, f.From, []string{group}, func(string) bool { return true })

@@ -11,13 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// CopiesNote holds which groups' offsets are copies. An offset is a copy if Lockstep has copied it from the source, as opposed to a client
-// having committed it.
+// CopiesNote holds the list of groups whose offsets Lockstep has copied. The list tells offsets that came from the source apart from
+// offsets that clients have committed on the destination.
 var CopiesNote = ledger.Declare[Copies]("groups-copies", ledger.PerPartition, "e4328f6")
 
-// Copies is a note in the ledger about one partition. It lists the groups whose committed offsets Lockstep has copied from the source,
-// because brokers don't store who committed an offset. An instance that takes the partition over may lower or delete only the listed
-// groups' offsets.
+// Copies is a note in the ledger about one partition. It lists the groups whose committed offsets Lockstep has copied from the source. An
+// instance that takes the partition over may lower or delete only those groups' offsets. Without the list, the instance could not tell them
+// from clients' commits, because brokers don't store who committed an offset.
 type Copies struct {
 	Names Names `json:"names,omitempty"` // sorted
 	// Failover and At are set when the partition fails over. Failover identifies that failover. At holds, for each name, the offset that
@@ -26,11 +26,12 @@ type Copies struct {
 	At       []int64     `json:"at,omitempty"`
 }
 
-// maxCopies is the most groups that a Copies note lists, so that the names and offsets fit into one ledger note. The offsets of further
-// groups are treated as if clients had committed them.
+// maxCopies limits the ledger's list of the groups whose offsets Lockstep has copied, so that the list fits into one ledger note. If a
+// group doesn't fit, the next instance takes its offset for a client's commit, and so doesn't lower or delete it.
 const maxCopies = 30_000
 
-// NewCopies returns a note that lists the given groups. The note includes the groups' offsets only if failover is not nil.
+// NewCopies returns a ledger note which says that Lockstep has copied the given groups' offsets from the source. If failover is not nil,
+// the note also stores each group's offset at that failover, for a later failback.
 func NewCopies(groups map[Hash]int64, failover *FailoverID) *Copies {
 	c := &Copies{Failover: failover}
 	sorted := slices.SortedFunc(maps.Keys(groups), func(a, b Hash) int { return bytes.Compare(a[:], b[:]) })
@@ -43,8 +44,8 @@ func NewCopies(groups map[Hash]int64, failover *FailoverID) *Copies {
 	return c
 }
 
-// With returns a copy of the note that also lists the given groups. A newly added group gets -1 as its offset at the failover. c may be
-// nil.
+// With returns a new list of the groups whose offsets Lockstep has copied: the groups in c, and the given groups. For a newly added group,
+// the offset at the failover is stored as -1, which means unknown. c may be nil.
 func (c *Copies) With(groups []string) *Copies {
 	all := map[Hash]int64{}
 	for _, name := range groups {
@@ -62,8 +63,8 @@ func (c *Copies) With(groups []string) *Copies {
 	return NewCopies(all, c.Failover)
 }
 
-// ReadCopies returns a partition's Copies note, or nil if the ledger has no readable note. Without the note, all offsets are treated as if
-// clients had committed them, so Lockstep neither lowers nor deletes them.
+// ReadCopies reads from the ledger the list of groups whose offsets of a partition Lockstep has copied from the source. It returns nil if
+// the ledger has no readable list. Lockstep then takes all offsets for clients' own commits, and neither lowers nor deletes them.
 func ReadCopies(v ledger.Notes, topic string, partition int32) *Copies {
 	c, _ := CopiesNote.Get(v, ledger.PartitionKey(topic, partition))
 	return c
@@ -85,13 +86,15 @@ func (c *Copies) find(group string) (int, bool) {
 	return sort.Find(len(c.Names)/hashSize, func(i int) int { return bytes.Compare(h[:], c.Names[i*hashSize:][:hashSize]) })
 }
 
-// Has reports whether the note lists a group's offset as a copy. c may be nil.
+// Has reports whether the group's offset on the destination is listed as copied by Lockstep, as opposed to committed by a client. c may be
+// nil.
 func (c *Copies) Has(group string) bool {
 	_, ok := c.find(group)
 	return ok
 }
 
-// AtFailover returns the offset that a group had on both clusters when the log l was failed over, or -1. c may be nil.
+// AtFailover returns a group's committed offset at the time when the partition with the log l failed over. It returns -1 if the two
+// clusters had different offsets then, or if c has no offset for this group and this failover. c may be nil.
 func (c *Copies) AtFailover(group string, l *epoch.Log) int64 {
 	if i, ok := c.find(group); ok && i < len(c.At) && c.Failover.opened(l) {
 		return c.At[i]
@@ -99,8 +102,8 @@ func (c *Copies) AtFailover(group string, l *epoch.Log) int64 {
 	return -1
 }
 
-// AllAtFailover returns the result of [Copies.AtFailover] for each listed group. It also reports whether the note was written for the
-// failover of the log l. c may be nil.
+// AllAtFailover returns each group in c with its committed offset at the time when the partition failed over, or with -1 if that offset is
+// unknown. l is the partition's log. If c was not written for that failover, matches is false and all offsets are -1. c may be nil.
 func (c *Copies) AllAtFailover(l *epoch.Log) (all map[Hash]int64, matches bool) {
 	all = map[Hash]int64{}
 	matches = c != nil && c.Failover.opened(l)

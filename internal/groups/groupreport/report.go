@@ -1,6 +1,6 @@
-// Package groupreport defines the ledger notes about consumer groups. The instance that mirrors a partition writes a [Report] at a
-// failover, and when an operator makes a [Request]. So any instance can show the outcome, and an instance that takes the partition over can
-// finish the work.
+// Package groupreport defines the ledger notes about the copying of consumer groups' offsets. A [Request] is an operator's request to copy
+// the offsets now. A [Report] lists the offsets of one partition that a failover or such a request has not copied. Reports are in the
+// ledger so that any instance can show them, and so that an instance that takes a partition over can write the missing offsets.
 package groupreport
 
 import (
@@ -27,7 +27,9 @@ type Request struct {
 	Until  time.Time `json:"until"`            // an instance that reads the request after this time ignores it
 	Groups []string  `json:"groups,omitempty"` // empty means all
 	Force  bool      `json:"force,omitempty"`
-	Rewind bool      `json:"rewind,omitempty"` // an instance whose release doesn't know this field writes no report
+	// Rewind allows lowering the offsets of groups that would skip records. An older Lockstep version that doesn't know this field doesn't
+	// respond to the request.
+	Rewind bool `json:"rewind,omitempty"`
 }
 
 // Report is the ledger note with the outcome of syncing one partition's group offsets, at a failover or at an operator's request. It lists
@@ -39,11 +41,11 @@ type Report struct {
 	// respond for all groups. ReadUntil is zero if the instance that wrote the report has never read all groups.
 	AllRead   bool      `json:"asked,omitempty"`
 	ReadUntil time.Time `json:"heard,omitzero"`
-	// Waiting reports whether offsets that are held back may still be written. Such offsets wait for other partitions' copies, which are
-	// still catching up with the source.
+	// Waiting is set while some offsets are delayed, but may still be written. They are delayed until the mirror has copied the other
+	// partitions too, because the groups' applications may have written their output there.
 	Waiting bool `json:"waiting,omitempty"`
-	// Names and Warnings cover all of the topic's partitions that were synced together. They are set in the report of only one of those
-	// partitions.
+	// Names holds the hashed names of the synced groups, and Warnings holds the warnings about the sync. Both cover all of the topic's
+	// partitions that were synced together, but only one of those partitions has them in its report.
 	Names    Names            `json:"names,omitempty"`
 	Warnings []string         `json:"warnings,omitempty"`
 	Behind   []UnsyncedOffset `json:"behind,omitempty"`   // the offsets that are not in sync with the source
@@ -64,8 +66,8 @@ type UnsyncedOffset struct {
 	Pending bool `json:"owed,omitempty"`
 	// Stale reports whether the group's current offset could not be read from the source.
 	Stale bool `json:"stale,omitempty"`
-	// Blocked is a newer commit from the source. It is not copied until the records that the group may have produced before the commit are
-	// mirrored (R9).
+	// Blocked is a newer commit from the source that may not be copied yet. The group's application may have written output before this
+	// commit, and that output must be mirrored first (R9).
 	Blocked *Commit `json:"held,omitempty"`
 	// Skips is the number of records that the group would skip, or 0. The ledger stores the number only as text in Error, as [WouldSkip]
 	// formats it.
@@ -117,8 +119,9 @@ func (id *FailoverID) opened(l *epoch.Log) bool {
 	return false
 }
 
-// Read returns a partition's report, or nil if the ledger has no readable report. Without a report, the state of the partition's group
-// offsets is unknown.
+// Read returns the ledger's report on a partition's group offsets. Such a report is written at a failover or at an operator's request, and
+// lists the offsets that were not copied. Read returns nil if there is no readable report. It is then unknown whether the offsets are in
+// sync.
 func Read(v ledger.Notes, topic string, partition int32) *Report {
 	r, _ := ReportNote.Get(v, ledger.PartitionKey(topic, partition))
 	return r

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// WouldSkip returns the message for an offset that is n records ahead of the source's. The message is stored as the Error of an
-// [UnsyncedOffset], because every release displays that field.
+// WouldSkip returns the message for a group whose offset on the destination is n records ahead of its offset on the source. The message is
+// stored in the Error field of an [UnsyncedOffset], so that older versions of Lockstep display it too.
 func WouldSkip(n int64) string { return "would skip " + plural.Of(n, "record") }
 
 // UnmarshalJSON decodes the offset, and parses Skips out of Error. It refuses unknown fields, as the decoding of the enclosing ledger note

@@ -24,9 +24,11 @@ const OffsetsTopic = "__consumer_offsets"
 // may not describe. The list is used to warn that the offsets of such groups are not copied.
 type DeniedPatterns []string
 
-// Probe returns the expressions for which the user lacks the right Describe. For each expression, it sends FindCoordinator for one group
-// name. The name is the expression's literal prefix, with a made-up suffix unless the whole expression is literal. FindCoordinator needs
-// Describe on the group, whether or not the group exists.
+// Probe checks the user's rights on groups. include holds regular expressions for group names, and Probe returns those for which Describe
+// is denied.
+//
+// For each expression, Probe sends FindCoordinator for one sample name. That request needs Describe on the group, whether or not the group
+// exists. The name is the expression's literal prefix, with a made-up suffix unless the whole expression is literal.
 func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (DeniedPatterns, error) {
 	var denied DeniedPatterns
 	for _, expr := range include {

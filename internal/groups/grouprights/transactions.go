@@ -23,8 +23,8 @@ func ProbeTransactions(ctx context.Context, cl *kgo.Client) (hidden bool, err er
 	if len(brokers) == 0 {
 		brokers = cl.SeedBrokers()
 	}
-	// The request can go to any broker, because every broker checks the right first. FindCoordinator is avoided, because it would create
-	// the transaction state topic.
+	// The request can go to any broker, because a broker checks the Describe permission before it checks whether it is the coordinator.
+	// FindCoordinator is avoided, because it would create the transaction state topic.
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{"lockstep-probe"}
 	for _, b := range brokers {

@@ -1,8 +1,8 @@
 // Package sharereset finds out where a share group begins in a partition for which it has no start offset.
 //
 // A broker chooses the start offset at a member's first fetch, but stores it only with the first acknowledgement. Until then, the broker
-// reports the offset -1. If a group that begins at the log's end moved in that time, the other cluster would choose the end anew. The group
-// would then skip the records that were written in between.
+// reports the offset -1. Suppose that a group is configured to begin at the log's end, and is moved to another cluster while its offset is
+// still -1. That cluster would choose a later end, and the group would skip the records between the two ends.
 package sharereset
 
 import (
@@ -17,7 +17,8 @@ import (
 
 const key = "share.auto.offset.reset"
 
-// AtEnd reports whether a group begins at the log's end, which is Kafka's default. It needs DescribeConfigs on the group.
+// AtEnd reports whether a share group's share.auto.offset.reset is "latest", which is Kafka's default. Reading that config needs the right
+// DescribeConfigs on the group.
 func AtEnd(ctx context.Context, cl kmsg.Requestor, group string) (bool, error) {
 	all, err := ask.Describe(ctx, cl, kmsg.ConfigResourceTypeGroupConfig, group)
 	if err != nil {

@@ -191,8 +191,8 @@ func Retriable(err error) bool {
 // firstPause is the pause before the first retry. It is short, because clients may be waiting for a leader election to finish.
 const firstPause = 20 * time.Millisecond
 
-// Retry calls the function try again as long as its error is [Retriable], until ctx ends. If ctx ends, Retry returns the last error that
-// occurred before ctx ended, if there is one.
+// Retry repeats a call as long as it fails with a [Retriable] error. If ctx ends first, Retry returns the last error from before ctx ended,
+// if there is one.
 func Retry(ctx context.Context, try func() error) (last error) {
 	for wait := backoff.New(firstPause, 250*time.Millisecond); ; {
 		err := try()

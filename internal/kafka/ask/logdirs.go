@@ -74,15 +74,18 @@ func storedTopics(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails)
 	return stored, coversListed(stored, brokers, listed)
 }
 
-// coversListed returns an error if stored, the topics found in the brokers' log directories, may be incomplete. That is the case if a
-// broker with a replica of a listed topic is down, or if none of the listed topics was found.
+// coversListed returns an error if a search of the brokers' log directories may have missed a topic. stored has the topics that the search
+// found, and listed has the topics from a Metadata response. The search can't be trusted if a broker with a replica is down, or if it found
+// none of the topics in the Metadata response.
 func coversListed(stored map[string]bool, brokers []int32, listed kadm.TopicDetails) error {
 	found := len(listed) == 0
 	for name, t := range listed {
 		found = found || stored[name]
 		for _, p := range t.Partitions {
 			for _, id := range p.Replicas {
-				if !slices.Contains(brokers, id) { // a topic that the user may not describe may have all its replicas on this broker
+				if !slices.Contains(brokers, id) {
+					// The replica's broker is down, so its log directories were not searched. A topic that exists only on that broker would
+					// be missed.
 					return fmt.Errorf("broker %d is down", id)
 				}
 			}

@@ -161,7 +161,8 @@ func withLocation(k partkey.Key, err error) error {
 }
 
 // Leader is like [Snapshot.Leader], for a caller that needs the leader again for each batch. It uses the client's cached metadata of the
-// topic if that is at most one second old. This is safe, because a former leader refuses requests with the returned target.
+// topic if that is at most one second old. Outdated metadata is safe, because the returned [logread.Target] contains the leader epoch. A
+// broker that is no longer the leader refuses requests with that epoch.
 func Leader(ctx context.Context, cl *kgo.Client, topic string, partition int32) (kmsg.Requestor, logread.Target, error) {
 	q := MetadataQuery{Topics: []string{topic}}
 	p := &Snapshot{cl: cl}

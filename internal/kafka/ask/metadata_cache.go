@@ -78,7 +78,8 @@ func (s *MetadataCache) Topics(ctx context.Context, since time.Time, names ...st
 	return p, nil
 }
 
-// fillFromCache copies into p the cached topics that were requested after since. It returns the names of the remaining topics.
+// fillFromCache copies the cached metadata of the named topics into p, if it is new enough: its Metadata request must have been sent later
+// than `since`. It returns the names of the remaining topics.
 func (s *MetadataCache) fillFromCache(p *Snapshot, since time.Time, names []string) (lacking []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -86,7 +87,8 @@ func (s *MetadataCache) fillFromCache(p *Snapshot, since time.Time, names []stri
 	p.Brokers = s.brokers
 	for _, name := range names {
 		m := s.topics[name]
-		if m == nil || !m.requested.After(since) { // if the two times are equal, the request may have been sent before the time since
+		if m == nil || !m.requested.After(since) {
+			// The cached metadata must be strictly newer than `since`, because equal clock readings don't show which event came first.
 			lacking = append(lacking, name)
 			continue
 		}

@@ -22,7 +22,7 @@ func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) boo
 	return ctx.Err() == nil
 }
 
-// Doubled doubles the duration first n times, and returns the result. The parameter most is the upper limit.
+// Doubled returns min(first × 2ⁿ, most), without overflowing.
 func Doubled(n int, first, most time.Duration) time.Duration {
 	n = max(n, 0)
 	if first > most>>n {
@@ -57,6 +57,6 @@ func (p *Pauses) Sleep(ctx context.Context) bool { return Sleep(ctx, p.Next()) }
 // Reset begins the series again.
 func (p *Pauses) Reset() { p.n = 0 }
 
-// After returns the next pause of a back-off, for a caller that stores the previous pause itself and passes it as last. If last is 0, the
-// result is the parameter first.
+// After returns the next pause of an exponential back-off, for a caller that stores the previous pause itself. The result is 2 × last, kept
+// within the range [first, most].
 func After(last, first, most time.Duration) time.Duration { return max(Doubled(1, last, most), first) }

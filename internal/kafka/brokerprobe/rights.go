@@ -37,8 +37,9 @@ func Transaction(ctx context.Context, cl kmsg.Requestor, id string) error {
 	return probeError(err, "transaction.state.log.replication.factor")
 }
 
-// probeError interprets the error of a request that was sent only to test a right. Such a request can't succeed. Most error codes show that
-// the request was authorised, so probeError returns nil for them.
+// probeError interprets the error of a request that was sent only to test a right. The request names a group member or a transaction that
+// doesn't exist, so it always fails. Most error codes show that the request has passed the authorisation, and probeError returns nil for
+// them.
 func probeError(err error, factor string) error {
 	var kafkaErr *kerr.Error
 	switch {
@@ -52,8 +53,8 @@ func probeError(err error, factor string) error {
 	return err
 }
 
-// MissingRights lists the wanted operations that the user may not perform on a topic. It returns "" if the broker has not reported the
-// authorised operations. So the topic must have been looked up with ask.MetadataQuery.Rights or kadm.WithAuthorizedOps.
+// MissingRights lists the wanted operations that the user may not perform on a topic. The caller must have requested the topic's authorised
+// operations, with ask.MetadataQuery.Rights or kadm.WithAuthorizedOps. If the broker has not reported them, the result is "".
 func MissingRights(t kadm.TopicDetail, want ...kadm.ACLOperation) string {
 	if len(t.AuthorizedOperations) == 0 {
 		return ""

@@ -63,9 +63,11 @@ const (
 	classCount = (maxShift-minShift)*4 + 1
 )
 
-// Idle buffers of at least largeBuffer bytes share one list. With a sync.Pool for each size class, each class would keep its own large
-// buffers. The garbage collector would count these as in use, and let the heap grow by twice their size. The list keeps idle buffers only
-// while all large buffers, idle and in use, total at most largeKeep bytes.
+// A buffer of at least largeBuffer bytes is large. A Pool keeps its idle large buffers in one list, for all size classes. It frees idle
+// ones when its large buffers, idle and in use, total more than largeKeep bytes.
+//
+// A sync.Pool for each size class would waste memory. Every class would keep idle large buffers, and the garbage collector lets the heap
+// grow to twice the memory that is kept.
 const (
 	largeBuffer = 64 << 10
 	largeKeep   = 32 << 20
@@ -74,7 +76,8 @@ const (
 // Pool is a memory pool that reuses response Buffers by size, to save allocations. The zero value is ready for use. The garbage collector
 // frees small idle buffers.
 type Pool struct {
-	// Keep overrides the limit largeKeep if it is above 0. Set Keep before the first use of the pool.
+	// Keep is how many bytes of large buffers, idle and in use, the pool may have before it frees idle ones. The default is largeKeep. Set
+	// Keep before the first use of the pool.
 	Keep    int
 	classes [classCount]sync.Pool
 

@@ -19,7 +19,8 @@ import (
 // Range is a range of versions of a Kafka API or feature, with both ends included.
 type Range struct{ Min, Max int16 }
 
-// allocFrom is the response size above which a Conn calls Alloc.
+// allocFrom is the response size above which a Conn gets its buffer from the caller's allocator, [Conn.Alloc]. Smaller responses use the
+// dialer's pool directly.
 const allocFrom = 8 << 10
 
 // Conn is an authenticated connection to one Kafka broker, together with the API versions that the broker supports. Only one goroutine may

@@ -126,8 +126,8 @@ func WrapHandshakeError(err error) error {
 }
 
 // ExplainClientError rewords kgo's errors for a connection that was reset, or that was closed before the first response. A proxy ends
-// connections in these ways when its brokers are down. kgo's own message for a closed connection has no address, and suggests a cause that
-// the client's settings may rule out. Other errors are returned unchanged.
+// connections in these ways when its brokers are down. kgo's own message for a closed connection has no address, and may blame missing TLS
+// or SASL even if the client uses them. Other errors are returned unchanged.
 func ExplainClientError(cl *kgo.Client, err error) error {
 	const away = "its brokers are away if a proxy listens there"
 	early, closed := errors.AsType[*kgo.ErrFirstReadEOF](err)

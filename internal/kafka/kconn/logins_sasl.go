@@ -92,7 +92,8 @@ func (b Broker) exchangeTokens(ctx context.Context, mechanism string, session sa
 	return life, nil
 }
 
-// Broker returns a handle with which the caller can log in on this connection, if the dialer has no SASL mechanism.
+// Broker returns a handle with which the caller can run its own SASL login on this connection. It is meant for connections that have not
+// logged in, because their dialer has no SASL mechanism.
 func (c *Conn) Broker() Broker {
 	// ignore the error, because a broker without SaslAuthenticate refuses the handshake anyway
 	version, _ := c.Version(int16(kmsg.SASLAuthenticate), 0, 2)
@@ -114,8 +115,9 @@ func (c *Conn) authenticate(ctx context.Context) error {
 	return err
 }
 
-// loginError classifies the error of a login that ended without a response from the broker. Such a failure counts as wrong credentials,
-// unless the login was cancelled or timed out. A timeout also closes the connection, so a closed connection alone doesn't show a refusal.
+// loginError classifies the error of a login that ended without a response from the broker, for example because the connection was closed.
+// A broker may refuse a login in that way, so the failure normally counts as wrong credentials. The exceptions are a cancellation and a
+// timeout, which also close the connection.
 func loginError(ctx context.Context, mechanism string, err error) error {
 	var slow interface{ Timeout() bool }
 	switch {

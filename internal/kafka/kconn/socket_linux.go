@@ -10,16 +10,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio"
 )
 
-// socket is a TCP connection that saves CPU time by making its reads and writes with [rawio], which doesn't wake the Go runtime's monitor
-// thread. Waiting and deadlines are still handled by the runtime.
+// socket is a TCP connection that reads and writes with raw system calls (package [rawio]). An ordinary system call can wake the Go
+// runtime's monitor thread, which costs CPU time, and a raw call doesn't. The runtime still handles waiting and deadlines.
 type socket struct {
 	net.Conn
 	raw syscall.RawConn
 }
 
 const (
-	// largeRead is the buffer size from which a read uses an ordinary system call instead of rawio. Processing that much data may take
-	// long, and only an ordinary call wakes the runtime's monitor thread, which preempts long work.
+	// largeRead is the smallest read that uses an ordinary system call. Smaller reads use raw calls, which bypass the Go runtime.
+	// Processing a large read may take long, so the runtime must be able to preempt that work. Only an ordinary call wakes the runtime's
+	// monitor thread, which does the preempting.
 	largeRead = 64 << 10
 	iovMax    = 1024
 )

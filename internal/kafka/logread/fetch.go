@@ -128,8 +128,9 @@ func fetchUnthrottled(ctx context.Context, broker kmsg.Requestor, q Query, from 
 
 // withheld reports whether the broker omitted existing records from an empty Fetch response.
 //
-// An empty response below the log's end can be correct, because before Kafka 4 the log cleaner may remove a log's last batches. In that
-// case, the requested offset is in the broker's local log, and a Fetch at the log's last offset is empty too.
+// An empty response below the log's end can also be correct, because before Kafka 4 the log cleaner may remove a log's last batches. So
+// withheld makes two tests. The records were omitted if the requested offset is in remote storage, or if a second Fetch, at the log's last
+// offset, returns a batch.
 func withheld(ctx context.Context, broker kmsg.Requestor, q Query, from int64, a *kmsg.FetchResponseTopicPartition) (bool, error) {
 	end := q.readableEnd(a)
 	if from >= end {

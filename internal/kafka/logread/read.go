@@ -60,9 +60,12 @@ type Chunk struct {
 
 // Read returns the first batches in the offset range [from, to). The caller must know that the log has reached the end of that range.
 //
-// A chunk without records means that the log cleaner has removed the rest of the range. After an election, the leader's high watermark or
-// last stable offset may still be below the range's end. An empty response is then inconclusive, so Read returns the retriable
-// [kerr.OffsetNotAvailable].
+// If the broker sends no records, there are two cases:
+//
+//   - The high watermark (with READ_COMMITTED, the last stable offset) has reached the range's end. The log cleaner has then removed the
+//     rest of the range, and Read returns a chunk without records.
+//   - That offset is still below the range's end, as it can be after a leader election. Records may yet appear, so Read returns the
+//     retriable [kerr.OffsetNotAvailable].
 func Read(ctx context.Context, broker kmsg.Requestor, q Query, from, to int64) (Chunk, error) {
 	a, err := Fetch(ctx, broker, q, from)
 	if err != nil {
@@ -93,9 +96,11 @@ func Read(ctx context.Context, broker kmsg.Requestor, q Query, from, to int64) (
 	return Chunk{}, fmt.Errorf("%w: %w", ErrBroken, err)
 }
 
-// Each calls f once for each batch in the offset range [from, to), in order, until read or f returns an error. The first batch may begin
-// below the range. The caller's function read should find the leader, call [Read], and retry as needed. f's argument aborted is meaningful
-// only in a read of committed records.
+// Each calls f once for each batch in the offset range [from, to), in order. The first batch may begin below the range. f also gets a flag
+// for batches of aborted transactions, which is meaningful only with READ_COMMITTED.
+//
+// Each gets the batches from the callback `read`, which should find the leader, call [Read], and retry as needed. An error from either
+// callback ends the iteration.
 func Each(from, to int64, read func(from int64) (Chunk, error), f func(b protocol.Batch, aborted bool) error) error {
 	for from < to {
 		c, err := read(from)
@@ -124,8 +129,10 @@ func Each(from, to int64, read func(from int64) (Chunk, error), f func(b protoco
 }
 
 // Header converts the header of a stored batch into an [epoch.Batch]. The result's VCount is the number of the source's offsets that the
-// batch covers. VCount is 0 if the mirror has renumbered the batch's records to close holes, because only the records then show that number
-// ([protocol.VirtualCount]).
+// batch covers.
+//
+// If a source batch had gaps between its offsets, the mirror has renumbered its records consecutively. The header then doesn't show how
+// many offsets the batch covers, so VCount is 0. [protocol.VirtualCount] computes the count from the records.
 func Header(b protocol.Batch) epoch.Batch {
 	count := int64(b.LastOffsetDelta()) + 1
 	h := epoch.Batch{P: b.BaseOffset(), Count: count, PEpoch: b.PartitionLeaderEpoch(), VCount: count, Control: b.IsControl()}

@@ -8,9 +8,9 @@ import (
 // Restore converts a stored batch into the batch that clients see, with base offset v and leader epoch e. It changes b in place, unless the
 // mirror has renumbered b's records to close holes between them.
 //
-// merged is true if the records had LogAppendTime on the source, but with different times, which one batch can't express. The offsets and
-// timestamps in the result are still right. A caller that also needs the right timestamp type must split the result with
-// [protocol.Recoder.EachAppendTime].
+// merged is true if the mirror has combined several source batches with different LogAppendTime timestamps into b. One batch can have only
+// one such timestamp, so the result has the right offsets and timestamps, but the wrong timestamp type. A caller that needs the right type
+// must split the result with [protocol.Recoder.EachAppendTime].
 func Restore(r *protocol.Recoder, b protocol.Batch, v int64, e int32) (out protocol.Batch, merged bool, err error) {
 	s, _ := b.ReadStamp()
 	if s.Flags&epoch.FlagRenumbered == 0 {
@@ -25,8 +25,8 @@ func Restore(r *protocol.Recoder, b protocol.Batch, v int64, e int32) (out proto
 	return out, logAppend && !out.LogAppendTime() && out.NumRecords() > 0, nil
 }
 
-// RestoreHeader is like Restore, for a batch in which only the header must change. It doesn't read the records, so an event loop may call
-// it.
+// RestoreHeader rewrites a stored batch's header in place, so that clients see base offset v and leader epoch e. If the mirror has
+// renumbered the batch's records, use [Restore] instead. RestoreHeader doesn't read the records, so it is fast enough for an event loop.
 func RestoreHeader(b protocol.Batch, v int64, e int32) {
 	switch s, stamped := b.ReadStamp(); {
 	case !stamped:

@@ -112,8 +112,9 @@ func (t Partition) visibleEnd(i int) int64 {
 // log.
 type OffsetRun struct{ V, P, N int64 }
 
-// OffsetRuns maps the offsets of a visible batch between the clients' numbering and the brokers'. The parameter at is the batch's position
-// in both numberings. flags are the flags that the mirror stored in the batch's header.
+// OffsetRuns maps the offsets that a mirrored batch has in the destination's log to the source's offsets, which clients see. Each element
+// of the result covers a range of consecutive offsets. b must not be a hidden batch. `at` gives b's position in both numberings, and
+// `flags` has the flags that the mirror stored in b's header.
 func OffsetRuns(r *protocol.Recoder, b protocol.Batch, at epoch.Placed, flags uint8) ([]OffsetRun, error) {
 	if flags&epoch.FlagRenumbered == 0 {
 		return []OffsetRun{{at.V, at.P, at.PEnd - at.P}}, nil

@@ -19,7 +19,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Path is the route of the admin API at which an instance serves the entries that it still has in memory from a ledger that was lost.
+// Path is the admin API's route for exporting a lost ledger. An instance that had read the ledger still has the entries in memory, and
+// serves them at this route.
 const Path = "/v1/ledger"
 
 // exportFormat is the only format of an Export so far.
@@ -32,8 +33,8 @@ type Export struct {
 	At      time.Time `json:"at"`
 	// Remembered reports that the entries come from an instance's memory. The entries are then a little older than Ends.
 	Remembered bool `json:"remembered,omitempty"`
-	// Ends holds the broker's end offset of each partition, by the key of the partition's ledger entry. If the partition has changed since
-	// the export, the log has batches above that offset.
+	// Ends holds the broker's end offset of each mirrored partition at the time of the export. The keys are those of the partitions' ledger
+	// entries. An import reads the batches above this offset, to check that the exported state is still valid.
 	Ends    map[string]int64 `json:"ends"`
 	Entries []ledger.Entry   `json:"entries"`
 }
@@ -135,7 +136,8 @@ func (s Destination) Import(ctx context.Context, x *Export, trust bool) ([]Outco
 			others = append(others, p.related...)
 			states = append(states, e)
 		} else if s.View.Partition(p.Topic, p.Partition).Lost() != nil {
-			// The clients may have been switched since the export, so the exported state of the switch is not restored.
+			// This partition could not be restored, so nothing confirms that the export is up to date for its mirror. The clients may have
+			// been switched since the export. So the exported state of the mirror's switch is not restored.
 			delete(switches, p.state.Mirror)
 		}
 		outcomes = append(outcomes, p.Outcome)
@@ -251,9 +253,9 @@ func (p *importedPartition) verify(ctx context.Context, x *Export, logs []*broke
 		case open.Kind == epoch.Mirrored && h.Gen == open.Gen:
 			unseen = false
 			if h.Epoch > l.Chain.Newest() {
-				// Add the source's newer leader epoch to the log's epoch history. The batch's header has the same number for its range of
-				// the log (generation) as the export. A failover or a failback would have changed that number, so neither has happened,
-				// even among batches that retention has removed.
+				// The batch's header has a generation number, which every failover and failback changes. The export has the same number. So
+				// neither has happened since the export, even if retention has removed the batches in between. The source has only moved to
+				// a newer leader epoch, which is added to the log's epoch history.
 				*l = *l.WithEpoch(h.Epoch, h.V).Raised(h.Epoch, at.Epoch, epoch.FenceHeadroom)
 			}
 		}

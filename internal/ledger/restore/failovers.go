@@ -33,8 +33,8 @@ type Failover struct {
 	Topic     string    `json:"topic"`
 	TopicID   ledger.ID `json:"topicId"`
 	Partition int32     `json:"partition"`
-	// Span is the range of the log that clients write. It begins at the broker's offset PStart, which clients see as VStart. The proxy adds
-	// Bump to the leader epochs of its batches.
+	// Span is the range of the log that clients write after the failover. The range begins at the broker's offset Span.PStart, which
+	// clients see as Span.VStart. Clients see the broker's leader epochs in this range raised by Span.Bump.
 	Span   epoch.Span `json:"span"`
 	Leader int32      `json:"leader"` // the destination's leader epoch at the failover
 	// End is the broker's offset at which the next range of the log begins, as after a failback. It is -1 if there is no next range yet.
@@ -49,24 +49,25 @@ func (s *Failover) key() string {
 	return fmt.Sprintf("%s/%d/%d.%d.%d.%d", s.TopicID, s.Partition, s.Leader, s.Span.PStart, s.Span.Bump, s.Span.VStart)
 }
 
-// compareFailovers orders the failovers of a partition by age. It compares leader epochs first, because a log's end offset can fall only
-// with a new leader epoch.
+// compareFailovers orders the failovers of a partition by age. A later failover can have a lower offset, if the log lost records in a
+// leader election. So leader epochs are compared first, and offsets only within one epoch.
 func compareFailovers(a, b *Failover) int {
 	return cmp.Or(cmp.Compare(a.Leader, b.Leader), cmp.Compare(a.Span.PStart, b.Span.PStart),
 		cmp.Compare(a.Span.Bump, b.Span.Bump), cmp.Compare(a.Span.VStart, b.Span.VStart))
 }
 
-// isOpenSpanOf reports whether the newest range of the log l is still the range that this failover opened for clients' writes.
+// isOpenSpanOf reports whether this failover is still in force according to l, the partition's offset mapping. That is so if l still ends
+// with the range of offsets that the failover began for clients' writes.
 func (s *Failover) isOpenSpanOf(l *epoch.Log) bool {
 	o := l.Open()
 	return o != nil && o.Kind == epoch.Native && o.PStart == s.Span.PStart && o.VStart == s.Span.VStart && o.Bump == s.Span.Bump
 }
 
-// isKnownTo reports whether the offset mapping l already reflects this failover. The leader epochs show that: each failover raises l.Bump,
-// which the proxy adds to leader epochs, and l.MaxEpoch. Neither ever falls.
+// isKnownTo reports whether the offset mapping l is recent enough to include this failover. Each failover raises two numbers that never
+// fall, so isKnownTo compares these. One is l.Bump, which the proxy adds to leader epochs. The other is l.MaxEpoch.
 //
-// A detach may advance the broker's offsets until they equal the clients'. It keeps l.Bump, but moves the start of the failover's range to
-// a higher offset.
+// A detach may advance the broker's offsets until they equal the clients'. The clients' writes then begin at a higher offset, but l.Bump
+// stays the same. So if the bumps are equal, the start offsets in l must be at least the failover's.
 func (s *Failover) isKnownTo(l *epoch.Log) bool {
 	o := l.Open()
 	if o != nil && o.Kind == epoch.Native && o.Bump == s.Span.Bump {
@@ -89,7 +90,7 @@ func (all Failovers) Of(topic ledger.ID, partition int32) []*Failover {
 	return all[partitionID{topic, partition}]
 }
 
-// put adds a description, or replaces an existing description of the same failover.
+// put adds the failover s to its partition's list. If the list already has that failover, s replaces it.
 func (all Failovers) put(s *Failover) {
 	at := partitionID{s.TopicID, s.Partition}
 	if i, found := slices.BinarySearchFunc(all[at], s, compareFailovers); found {
@@ -99,8 +100,8 @@ func (all Failovers) put(s *Failover) {
 	}
 }
 
-// ReadFailovers reads all descriptions of failovers from the destination. The result is empty if the topic of the descriptions doesn't
-// exist, or if the user is not authorised to read it.
+// ReadFailovers reads the topic ledger.FailoversTopic, which keeps a backup of each failover's offset mapping in case the ledger is lost.
+// The result is empty if the topic doesn't exist, or if the user is not authorised to read it.
 func ReadFailovers(ctx context.Context, cl *kgo.Client) (Failovers, error) {
 	all := Failovers{}
 	if at := ledger.DescribeTopic(ctx, kadm.NewClient(cl), ledger.FailoversTopic, 0); errors.Is(at.Err, kerr.UnknownTopicOrPartition) {
@@ -126,7 +127,8 @@ func ReadFailovers(ctx context.Context, cl *kgo.Client) (Failovers, error) {
 	return all, nil
 }
 
-// checkCurrent returns an error if a failover's description shows that the exported partition state r is out of date.
+// checkCurrent checks r, a partition's state from an export of the ledger, against the partition's known failovers. It returns an error if
+// the partition has had a failover, a failback or a detach since the export.
 func (all Failovers) checkCurrent(r *ledger.PartitionState) error {
 	for _, s := range all.Of(r.TopicID, r.Partition) {
 		switch {
@@ -139,8 +141,8 @@ func (all Failovers) checkCurrent(r *ledger.PartitionState) error {
 	return nil
 }
 
-// pendingWrites holds the descriptions of failovers that have yet to be written to their backup topic, by Kafka key. A nil value deletes
-// the description.
+// pendingWrites holds the records that have yet to be written to ledger.FailoversTopic, by Kafka key. That topic keeps a backup of each
+// failover's offset mapping, in case the ledger is lost. A nil value stands for a tombstone.
 type pendingWrites map[string]*Failover
 
 // update brings the descriptions of a partition's failovers up to date with r, the partition's state in the ledger. It adds each changed
@@ -160,8 +162,8 @@ func (all Failovers) update(r *ledger.PartitionState, pending pendingWrites) {
 		if s.isOpenSpanOf(l) {
 			described = true
 		} else if s.End < 0 && s.isKnownTo(l) {
-			// The range of the log that began with this failover has ended, so its description gets an end offset. A failover that l
-			// doesn't reflect yet is skipped, because r is then older than the description.
+			// The ledger shows that clients' writes after the failover s have ended, as at a failback. So the backup of s gets an end
+			// offset. The check isKnownTo rules out that this instance has merely not read that failover from the ledger yet.
 			ended := *s
 			ended.End = max(open.PStart, s.Span.PStart)
 			if i := l.SpanAtP(s.Span.PStart) + 1; s.endsAtSpan(l, i) {
@@ -175,8 +177,8 @@ func (all Failovers) update(r *ledger.PartitionState, pending pendingWrites) {
 		}
 	}
 	if !described && open.Kind == epoch.Native && open.Bump > 0 {
-		// Bump is what the proxy adds to leader epochs. If it is 0, clients see the broker's own offsets, and the failover needs no
-		// description.
+		// Every failover raises Bump, the number that the proxy adds to leader epochs. So a Bump of 0 means that the partition was never
+		// mirrored. Clients then see the broker's own offsets, and there is nothing to back up.
 		store(Failover{
 			Format:    failoverFormat,
 			Topic:     r.Topic,
@@ -191,24 +193,24 @@ func (all Failovers) update(r *ledger.PartitionState, pending pendingWrites) {
 	}
 }
 
-// endsAtSpan reports whether the range of the log (span) that this failover opened ends where span i of l begins. Span i must be the first
-// span that begins at a higher broker offset than the failover's span.
+// endsAtSpan reports whether the writes that clients made after this failover end where l.Spans[i] begins. l.Spans divides the partition's
+// log into consecutive ranges. i must be the index of the first range that begins at a higher offset than those writes.
 func (s *Failover) endsAtSpan(l *epoch.Log, i int) bool {
 	switch {
 	case i >= len(l.Spans):
 		return false // No later range of the log exists.
 	case i == 0 || l.Spans[i-1].PStart < s.Span.PStart:
-		// l no longer lists this failover's range of the log, and no other range begins at the same offset. So range i is the next known
-		// range.
+		// No range in l.Spans begins at the offset of this failover, so the failover's own range has been dropped from the list. Range i is
+		// the first known range after it.
 		return true
 	}
-	// Range i-1 of the log begins at the same offset as this failover's range. Each failover raises Bump, which the proxy adds to leader
-	// epochs. So if Bump differs, range i-1 belongs to a later failover, and doesn't show where this failover's range ends.
+	// l.Spans[i-1] begins at this failover's offset, but a later failover may have begun there too. Bump, which the proxy adds to leader
+	// epochs, rises with each failover. So l.Spans[i-1] belongs to this failover only if both have the same Bump.
 	return l.Spans[i-1].Bump == s.Span.Bump
 }
 
-// write stores the pending descriptions of failovers in their backup topic. If the topic is missing, write creates it with the replication
-// factor rf.
+// write produces the pending records to ledger.FailoversTopic, which keeps a backup of each failover's offset mapping. If the topic is
+// missing, write creates it with the replication factor rf.
 func (pending pendingWrites) write(ctx context.Context, dest *kgo.Client, rf int) error {
 	if len(pending) == 0 {
 		return nil
@@ -241,7 +243,8 @@ func (pending pendingWrites) write(ctx context.Context, dest *kgo.Client, rf int
 	return nil
 }
 
-// DropFailovers deletes the descriptions of the topics' failovers. It is for topics whose clients now use the brokers' own offsets.
+// DropFailovers deletes the backups of the given topics' offset mappings from ledger.FailoversTopic. It is for topics whose offsets
+// Lockstep no longer translates, as after a detach.
 func DropFailovers(ctx context.Context, cl *kgo.Client, topics ...string) error {
 	if len(topics) == 0 {
 		return nil

@@ -19,8 +19,7 @@ const (
 	// detachCheckInterval is how often a failoverWriter checks for detached topics. It must poll, because a detach doesn't show in a
 	// partition's state in the ledger.
 	detachCheckInterval = 2 * time.Second
-	// ioTimeout limits one read or write of the failovers' descriptions. shutdownTimeout limits the last write before an instance shuts
-	// down.
+	// ioTimeout limits one read or write of ledger.FailoversTopic. shutdownTimeout limits the last write before an instance shuts down.
 	ioTimeout, shutdownTimeout = 30 * time.Second, 2 * time.Second
 )
 
@@ -35,8 +34,9 @@ type failoverWriter struct {
 	loaded    bool                 // whether the descriptions that the backup topic already contains have been read
 }
 
-// BackUpFailovers copies into a second topic how the offsets and epochs of each failed-over partition map to the brokers', so that a lost
-// ledger can be rebuilt. It runs until ctx ends, and keeps watching the ledger while it writes, so that it misses no failover.
+// BackUpFailovers watches the ledger, and copies each failover's offset mapping to the topic ledger.FailoversTopic. The mapping says which
+// offsets and leader epochs clients see, and is needed to rebuild a lost ledger. BackUpFailovers runs until ctx ends. It keeps watching the
+// ledger while it writes, so that it misses no failover.
 //
 // s.View must be ready. rf is the replication factor with which the topic is created.
 func (s Destination) BackUpFailovers(ctx context.Context, rf int, log *slog.Logger) {
@@ -59,8 +59,8 @@ func (s Destination) BackUpFailovers(ctx context.Context, rf int, log *slog.Logg
 	creating.Go(func() { s.createTopicEarly(ctx, rf) })
 	failing := false
 	for pauses := backoff.New(200*time.Millisecond, time.Minute); ; {
-		// Only one background job runs at a time, and no job runs during the pause after a failure. The first job reads the descriptions
-		// that the topic already contains. Later jobs write the descriptions in k.pending.
+		// Only one background job runs at a time, and no job runs during the pause after a failure. The first job reads
+		// ledger.FailoversTopic, to find the failovers that are already backed up. Later jobs write k.pending to that topic.
 		idle := working == nil && pause == nil
 		if idle && (!k.loaded || len(k.pending) > 0) {
 			working = k.startJob(ctx, rf)
@@ -102,8 +102,8 @@ func (s Destination) BackUpFailovers(ctx context.Context, rf int, log *slog.Logg
 	}
 }
 
-// createTopicEarly creates the topic for the failovers' descriptions when a switch to this cluster begins. The brokers then need not create
-// the topic while producers wait.
+// createTopicEarly creates ledger.FailoversTopic, in which failovers are backed up, as soon as a switch to this cluster begins. The brokers
+// then need not create the topic while producers wait.
 func (s Destination) createTopicEarly(ctx context.Context, rf int) {
 	coming := func(mirror string) bool {
 		c := s.View.ClientLocation(mirror)
@@ -148,7 +148,7 @@ func (k *failoverWriter) startJob(ctx context.Context, rf int) chan func() error
 	return done
 }
 
-// merge adds the descriptions of failovers that were read from the backup topic, so that they are not written again.
+// merge adds the failovers that are already backed up in ledger.FailoversTopic to k.failovers, so that they are not written again.
 func (k *failoverWriter) merge(stored Failovers) {
 	for _, s := range slices.Concat(slices.Collect(maps.Values(stored))...) {
 		if own := k.pending[s.key()]; own == nil || own.End < 0 || s.End >= 0 {
@@ -164,8 +164,8 @@ func (k *failoverWriter) updateAll() {
 	k.View.Each(func(p *ledger.Partition) { k.update(p.Topic, p.Partition, p) })
 }
 
-// update brings the descriptions of a partition's failovers up to date with p, the partition's newest data from the ledger. p is nil if the
-// partition's state was deleted from the ledger.
+// update handles a change of one partition in the ledger: it queues the writes that bring the partition's backups in ledger.FailoversTopic
+// up to date. p is the partition's newest data from the ledger, or nil if its state was deleted.
 func (k *failoverWriter) update(topic string, partition int32, p *ledger.Partition) {
 	if p != nil && p.Record == nil {
 		// The partition's state in the ledger is lost or unreadable. The descriptions of its failovers are kept, because they may be the
@@ -198,7 +198,8 @@ func (k *failoverWriter) isDetached(topic string) bool {
 	return d.Step == ledger.Detached && !d.KeepsOffsets()
 }
 
-// updateDetached updates the failovers' descriptions for each topic that was detached or attached again since the last check.
+// updateDetached finds the topics that were detached since the last check, and queues the deletion of their backups in
+// ledger.FailoversTopic. If a topic's detach was undone, its failovers are backed up again.
 func (k *failoverWriter) updateDetached() {
 	if !k.View.AnyDetached() && len(k.detached) == 0 {
 		return

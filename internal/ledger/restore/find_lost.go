@@ -17,27 +17,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// lossCheckNote holds the confirmation that the topics of a lost ledger are marked as lost.
+// lossCheckNote holds the confirmation that the cluster was searched for mirrored topics that the ledger lacks.
 var lossCheckNote = ledger.Declare[lossCheck]("survey", ledger.PerLedger, "0aff384")
 
 const ledgerNoteID = "ledger"
 
-// lossCheck is the ledger entry which confirms that the cluster has been searched for topics of an earlier, lost ledger. All topics that
-// were found are marked as lost. With this entry, Lockstep need not repeat the search when it restarts.
+// lossCheck is the ledger entry which confirms that Lockstep has searched the cluster for mirrored partitions that the ledger lacks. Such
+// partitions exist if an earlier ledger was lost. The search marks them in the ledger, so that the proxy refuses requests for them. With
+// this entry, Lockstep need not repeat the search when it restarts.
 type lossCheck struct {
-	// Marks holds the end offsets of the ledger's partitions after the lost partitions were marked as lost. An instance must read the
-	// ledger up to these offsets, because it may read the lossCheck before the entries that mark the partitions.
+	// Marks holds the end offsets of the ledger topic, taken after the search had written its results there. The ledger has many
+	// partitions, so an instance may read the lossCheck before those results. The instance must therefore read on up to these offsets.
 	Marks [ledger.Partitions]int64 `json:"marks"`
 	// Deleted is the sum of the log start offsets of the ledger's partitions. It grows only if retention or DeleteRecords removes entries.
 	Deleted int64 `json:"deleted"`
 }
 
-// MarkLost finds the partitions that had a state in an earlier ledger and have none in this ledger. It marks these partitions as lost, and
-// returns their topics. It searches the destination only once in a ledger's life, and again after entries were deleted from the ledger.
-// remembered holds the entries of the earlier ledger, if this process has read that ledger.
+// MarkLost finds the partitions that had a state in an earlier ledger and have none in this ledger. It writes a ledger entry for each,
+// which says that the state is lost, and returns their topics. The search runs once for each new ledger. It is repeated only if entries
+// were deleted from the ledger, or if remembered is not empty. remembered holds the entries of the earlier ledger, if this process has read
+// that ledger.
 //
-// MarkLost calls safe as soon as the proxy may serve clients from s.View, the instance's copy of the ledger. If MarkLost fails before then,
-// safe is not called.
+// safe is a callback. MarkLost calls it as soon as the proxy may serve clients from s.View, the instance's copy of the ledger. If MarkLost
+// fails before then, safe is not called.
 func (s Destination) MarkLost(ctx context.Context, remembered []ledger.Entry, safe func()) (lost []string, err error) {
 	if err := s.View.WaitForAll(ctx, [ledger.Partitions]int64{}); err != nil {
 		return nil, err
@@ -56,7 +58,9 @@ func (s Destination) MarkLost(ctx context.Context, remembered []ledger.Entry, sa
 		}
 		return nil, err
 	case inUse && deleted == 0 && moveNote.Find(s.View, ledgerNoteID) == nil:
-		safe() // An earlier release has created this ledger, and an upgrade must not make clients wait for the search.
+		// The ledger already holds partitions' states, and nothing was deleted from it. So it only lacks the result of a search because an
+		// earlier release created it. An upgrade must not make clients wait for the search.
+		safe()
 	}
 	found, err := findLost(ctx, s.Client, s.View, remembered)
 	if err != nil {
@@ -99,8 +103,8 @@ func (s Destination) ledgerEnds(ctx context.Context) (ends [ledger.Partitions]in
 }
 
 func (s Destination) markPartitions(ctx context.Context, found []*brokerLog) (topics []string, err error) {
-	// Another instance may have begun to mirror a topic during the search. That instance stores the partitions' states before it writes any
-	// batch, so reading the ledger to its end reveals such a topic.
+	// A partition may look lost only because another instance has just begun to mirror it. That instance stores the partition's state
+	// before it writes any batch. So the ledger is read to its end, and partitions that now have an entry are skipped.
 	ends, _, err := s.ledgerEnds(ctx)
 	if err == nil {
 		err = s.View.WaitForAll(ctx, ends)
@@ -118,8 +122,8 @@ func (s Destination) markPartitions(ctx context.Context, found []*brokerLog) (to
 	return slices.Compact(topics), s.Writer.PutEntries(ctx, entries...)
 }
 
-// Lost returns the topics that are marked as lost, or that Lockstep will mark when it next starts. Lost changes nothing. view is nil if the
-// destination has no ledger.
+// Lost returns the mirrored topics whose states have disappeared from the ledger. It includes those that Lockstep will only detect when it
+// next starts. Lost changes nothing. view is nil if the destination has no ledger.
 func Lost(ctx context.Context, cl *kgo.Client, view *ledger.View) (topics []string, err error) {
 	if view == nil {
 		view = ledger.NewView(ledger.ViewOptions{})
@@ -140,15 +144,16 @@ func Lost(ctx context.Context, cl *kgo.Client, view *ledger.View) (topics []stri
 	return slices.Compact(topics), err
 }
 
-// The search for a lost ledger's topics first samples each partition at its two ends (fewPlaces). But mirrored batches may also lie between
-// records that clients wrote. So once any topic shows that a ledger was lost, partitions are sampled at manyPlaces offsets.
+// To find out whether a partition was mirrored, findLost reads a few of its batches. At first it reads only the two ends of the log
+// (fewPlaces). But mirrored batches may also lie between records that clients wrote. So if the first pass finds any mirrored partition that
+// the ledger lacks, a second pass reads at manyPlaces offsets.
 const fewPlaces, manyPlaces = 2, 16
 
 // findLost returns the partitions that were mirrored but have no entry in the ledger, sorted by topic. There are four signs that a
 // partition was mirrored:
 //   - A batch's header contains a source offset (a stamp).
-//   - The description of a failover is stored.
-//   - A group has committed a leader epoch far above the broker's.
+//   - ledger.FailoversTopic, which is a separate topic from the ledger, has a backup of the partition's failover.
+//   - A group has committed a leader epoch far above the broker's. Only a failover raises the epochs that clients see so far.
 //   - This process remembers the partition's entry from the earlier ledger.
 func findLost(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered []ledger.Entry) (found []*brokerLog, err error) {
 	all, err := describeTopics(ctx, cl)
@@ -196,8 +201,9 @@ func findLost(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered
 			// by[i] holds the topic's lost partitions. It is already set if the first pass has found any.
 			undecidedWithoutState := by[i] == nil && hasOnlyLostEntries(view, name)
 			if undecidedWithoutState && (wasMirrored[name] || view.HasTopic(name)) {
-				// The topic was mirrored: either wasMirrored says so, or an earlier search has marked some of its partitions as lost. The
-				// ledger has no other entries for the topic, so all its partitions are lost, and none needs to be read.
+				// The ledger has no state for any partition of this topic. But the topic was mirrored: either wasMirrored says so, or the
+				// ledger already marks some of the states as lost. So the states of all its partitions are lost, and no batch needs to be
+				// read.
 				by[i] = logs[name]
 			}
 			if by[i] == nil {
@@ -230,9 +236,11 @@ func hasOnlyLostEntries(view *ledger.View, topic string) bool {
 	return all
 }
 
-// lostPartitions returns the partitions of one topic that were mirrored but have no ledger entry. whole means that the ledger has no state
-// for any of the topic's partitions. In that case, a single mirrored batch makes all partitions count as lost. Otherwise each partition
-// needs its own evidence, because partitions may have been added after a failover.
+// lostPartitions returns the partitions of one topic that were mirrored but have no ledger entry. A partition was mirrored if it is in
+// failovers, or if its sample contains a mirrored batch.
+//
+// whole means that the ledger has no state for any of the topic's partitions. A mirrored batch in one sample then counts for all
+// partitions. Otherwise each partition is judged by itself, because partitions may have been added after a failover.
 func lostPartitions(
 	logs []*brokerLog,
 	samples map[*brokerLog]*stampSample,
@@ -257,8 +265,8 @@ func lostPartitions(
 	return lost, unread
 }
 
-// topicsWithRaisedEpochs returns the topics in which a group has committed a leader epoch so high that only a failover explains it. Such an
-// epoch shows that a topic was mirrored, even when its mirrored batches and the descriptions of its failovers are gone.
+// topicsWithRaisedEpochs returns the topics in which a group has committed a leader epoch far above the broker's. After a failover, the
+// proxy shows clients such high epochs. So these topics were mirrored, even if no other trace of that is left.
 func topicsWithRaisedEpochs(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails) (map[string]bool, error) {
 	adm := kadm.NewClient(cl)
 	out := map[string]bool{}

@@ -23,16 +23,17 @@ type stampSample struct {
 }
 
 const (
-	// maxParallelSamples is how many partitions are sampled at the same time. The number is high, because clients wait during the first
-	// search for a lost ledger's topics. A small Fetch response contains a batch of only one partition, so many requests must be in flight
-	// together.
+	// maxParallelSamples is how many partitions are checked for mirrored batches at the same time. The number is high, because each
+	// partition needs its own Fetch requests, and with a new ledger clients wait until all partitions are checked.
 	maxParallelSamples = 256
-	// A broker always sends whole batches, and a connection to a distant broker carries only one TCP window per round trip. So the search
-	// opens one connection to each broker for every partitionsPerConnection partitions, up to maxConnections.
+	// Even a small Fetch returns a whole batch, so checking many partitions transfers a lot of data. But a connection to a distant broker
+	// carries only one TCP window per round trip. So several connections to each broker are used. Their number is the number of partitions
+	// divided by partitionsPerConnection, and at most maxConnections.
 	partitionsPerConnection, maxConnections = 8, 16
 )
 
-// sampleAll checks each log for mirrored batches, at the given number of places. The logs must have been looked up with cl.
+// sampleAll reports for each log whether it contains a mirrored batch. places is the number of offsets at which each log is read. The logs
+// hold handles of their leaders, and these handles must come from cl.
 func sampleAll(ctx context.Context, cl *kgo.Client, logs []*brokerLog, places int64) map[*brokerLog]*stampSample {
 	samples := sampleWithExtraClients(ctx, cl, logs, places)
 	var g errgroup.Group
@@ -54,9 +55,9 @@ func sampleAll(ctx context.Context, cl *kgo.Client, logs []*brokerLog, places in
 	return out
 }
 
-// sampleWithExtraClients samples many logs over additional clients that are configured like cl. A broker may refuse the additional
-// connections, so each goroutine ends at its first error. The result is nil for each log that was not sampled, and the caller samples those
-// logs with cl.
+// sampleWithExtraClients checks many logs for mirrored batches. For speed, it creates additional clients that are configured like cl. A
+// broker may refuse the additional connections, so each goroutine ends at its first error. The result is nil for each log that was not
+// checked, and the caller checks those logs with cl.
 func sampleWithExtraClients(ctx context.Context, cl *kgo.Client, logs []*brokerLog, places int64) []*stampSample {
 	samples := make([]*stampSample, len(logs))
 	clients := min(len(logs)/partitionsPerConnection, maxConnections)

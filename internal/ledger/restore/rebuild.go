@@ -31,15 +31,16 @@ type RebuildResult struct {
 	States   []*ledger.PartitionState
 
 	tombstones []ledger.Entry
-	obsolete   []*Failover // descriptions of failovers to delete, because their partitions get the brokers' own offsets
+	// obsolete lists the failovers whose backups must be deleted, because Lockstep will no longer translate their partitions' offsets.
+	obsolete []*Failover
 }
 
-// Rebuild reconstructs the ledger state of each lost partition in the topics, if the partition's log contains enough evidence. It reads
-// each log from the latest failover that has a stored description. A partition that was still being mirrored is restored as PAUSED, because
-// only a comparison with the source can show that the source's topic is still the same.
+// Rebuild reconstructs the lost ledger states of the given topics' partitions, as far as their logs contain enough evidence. If
+// ledger.FailoversTopic has a backup of a partition's failover, the log is read only from the latest such failover on. A partition that was
+// still being mirrored is restored as PAUSED, because its log can't show whether the source's topic has been replaced meanwhile.
 //
-// With asIs, Rebuild reads no logs, and gives the lost partitions the brokers' own offsets. If the ledger has no other state for a topic,
-// that topic becomes an ordinary topic.
+// With asIs, Rebuild reads no logs, and clients will see the brokers' own offsets in these partitions. If the states of all partitions of a
+// topic are lost, that topic becomes an ordinary topic.
 func (s Destination) Rebuild(ctx context.Context, topics map[string]TopicOrigin, asIs bool) (*RebuildResult, error) {
 	out := &RebuildResult{Outcomes: []Outcome{}}
 	names := slices.Sorted(maps.Keys(topics))
@@ -112,8 +113,8 @@ func (x *lostPartition) read(ctx context.Context) (err error) {
 				var o epoch.Opening
 				readable := json.Unmarshal(rec.Value, &o) == nil && o.V == 1
 				if readable && o.Key() == string(rec.Key) && o.LMO == h.V {
-					// The value matches both the record's key and the source offset h.V in the batch's header. So this is the failover's
-					// record, and not another hidden record, such as the padding of a detach.
+					// The value matches both the record's key and the source offset h.V in the batch's header. So a failover has written
+					// this record. Other hidden records, such as those with which a detach advances the broker's offsets, don't match.
 					failover = &o
 				}
 				return false
@@ -134,7 +135,8 @@ func (x *lostPartition) read(ctx context.Context) (err error) {
 	return err
 }
 
-// addTopic adds the rebuilt states and the outcomes of one topic's lost partitions.
+// addTopic builds new ledger states for parts, the partitions of one topic whose states were lost. It adds the states to out, together with
+// each partition's success or failure.
 func (out *RebuildResult) addTopic(view *ledger.View, parts []*lostPartition, from TopicOrigin, asIs bool) {
 	if len(parts) == 0 {
 		return
@@ -162,8 +164,9 @@ func (out *RebuildResult) addTopic(view *ledger.View, parts []*lostPartition, fr
 		switch {
 		case x.Problem != "":
 		case asIs && (x.broker == nil || stateUnknown):
-			// The operator accepts the brokers' offsets, and either the partition is gone or its topic's state is unknown. The partition
-			// gets no new ledger entry. The entry that marks it as lost is deleted, so that Lockstep treats it as an ordinary partition.
+			// The operator has chosen to give up the translation of offsets (asIs). And either the partition is gone, or its topic's state
+			// is unknown. So the partition gets no new state. The ledger entry that reports its state as lost is deleted, and Lockstep then
+			// treats it as an ordinary partition.
 			out.tombstones = append(out.tombstones, ledger.Entry{Key: ledger.PartitionKey(x.Topic, x.Partition)})
 		case x.log == nil && stateUnknown:
 			x.Problem = "it holds nothing of Lockstep's, and no other partition tells the topic's state"
@@ -206,8 +209,9 @@ func (x *lostPartition) buildState(from TopicOrigin, othersStopped bool) *ledger
 		r.Lineage = rand.Text()
 		r.State = epoch.StatePaused
 	}
-	// The lost ledger showed whether hidden batches follow visible batches in the log. Without that knowledge, a compacted topic must be
-	// copied again (H1).
+	// Setting Plain says that the log was not checked for hidden batches after visible ones. Any result of such a check was lost with the
+	// ledger. If the topic is compacted, the mirror then copies it again, so that the log cleaner can't keep hidden records in place of
+	// visible ones (H1).
 	r.Desired = r.State
 	r.Plain = true
 	return r

@@ -77,7 +77,9 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 			return false, nil
 		}
 		v, err := ledger.ReadOnce(ctx, ledger.ViewOptions{Client: m.Destination, Logger: slog.New(slog.DiscardHandler)})
-		if err == nil && moveNote.Find(v, ledgerNoteID) != nil { // An earlier move may have been interrupted just before its last step.
+		if err == nil && moveNote.Find(v, ledgerNoteID) != nil {
+			// An earlier move may have been interrupted after it deleted the former topic. It has then not yet created the empty topic that
+			// keeps earlier releases from using the former name.
 			err = ledger.ReserveFormerName(ctx, adm, former.Replicas)
 		}
 		return false, err
@@ -200,13 +202,15 @@ func awaitUnused(ctx context.Context, former ledger.SyncedView) error {
 	return nil
 }
 
-// runningInstances returns the instances whose lease had not expired when the former topic was last read to its end.
+// runningInstances returns the instances that may still use the ledger under its former topic name. These are the instances whose lease had
+// not expired when that topic was last read to its end.
 func runningInstances(former *ledger.View) []*ledger.Instance {
 	at := former.FreshAt()
 	return slices.DeleteFunc(former.Instances(), func(i *ledger.Instance) bool { return i.Lease.Before(at) && i.ServesUntil.Before(at) })
 }
 
-// copyDifferences reads both topics, and copies each ledger partition that differs. same reports that no partition differed.
+// copyDifferences compares the ledger's former topic with its new topic. It copies each partition that differs from the former topic to the
+// new one. same reports that no partition differed.
 func (m *Mover) copyDifferences(ctx context.Context) (same bool, _ error) {
 	want, err := latestEntries(ctx, m.cl, ledger.FormerTopic)
 	if err != nil {
@@ -245,9 +249,10 @@ func (m *Mover) copyDifferences(ctx context.Context) (same bool, _ error) {
 	return err == nil && !slices.Contains(differs, true), err
 }
 
-// entriesToCopy returns the entries of ledger partition n in the form in which the new topic must have them. It keeps their order, because
-// the first proposal for a switch wins. It removes all references to offsets in the former topic. deleted is the sum of the former topic's
-// log start offsets.
+// entriesToCopy prepares the entries of ledger partition n for the move to the ledger's new topic. It removes all references to offsets in
+// the old topic. It keeps the entries' order, because the earlier entry wins if two entries for a switch conflict.
+//
+// deleted is the sum of the old topic's log start offsets. It shows whether the [lossCheck] entry is still valid.
 func entriesToCopy(entries []ledger.Entry, n int32, deleted int64) (out []ledger.Entry, err error) {
 	for _, e := range entries {
 		k, bad := ledger.ParseKey([]byte(e.Key))
@@ -263,8 +268,8 @@ func entriesToCopy(entries []ledger.Entry, n int32, deleted int64) (out []ledger
 			if c.Scope() != ledger.PerLedger {
 				break
 			}
-			// The note that confirms the search for lost topics is copied only if it is up to date. Without the note, the destination is
-			// searched again.
+			// lossCheckNote confirms that the cluster was searched for mirrored topics that the ledger lacks. The note is copied only if no
+			// ledger entries were deleted since that search. Without the note, the search is repeated.
 			if last, _ := lossCheckNote.Read(c); c.Subject != lossCheckNote.Name() || last == nil || last.Deleted != deleted {
 				continue
 			}

@@ -12,12 +12,12 @@ import (
 // see, and at which offsets. logReplay does no I/O.
 //
 // The mapping consists of spans, which are ranges of the log. A mirrored span holds copied batches, whose headers contain the source offset
-// (V) and the span's number, its generation. A native span holds the batches that clients wrote after a failover. The first batch of a
-// generation shows where a mirrored span began, and a failover's description (H3) shows where a native span began.
+// (V) and the span's number, its generation. So the first batch of a generation shows where a mirrored span began. A native span holds the
+// batches that clients wrote after a failover. Its start is known from the failover's backup, which is stored outside the ledger (H3).
 //
-// Some events leave no batch, such as a truncation after which nothing was written. So each step from one span to the next needs evidence
-// that the earlier records belong to the same history. The best evidence is the leader epoch history of a later failover, because an epoch
-// is never reused for other records. Without evidence, the replay fails.
+// Some events leave no batch, such as a truncation after which nothing was written. So at each new span, the replay needs evidence that the
+// earlier records are still visible. The best evidence is the leader epoch history that a later failover has stored, because an epoch is
+// never reused for other records. Without evidence, the replay fails.
 type logReplay struct {
 	spans        []epoch.Span
 	ranges       []epochRange   // the visible records found so far
@@ -31,15 +31,18 @@ type logReplay struct {
 	maxEnd      int64 // the highest end offset that clients could see since the latest failover
 
 	// The next four fields describe the log after the last visible batch.
-	removed   bool  // the brokers have removed batches
-	writeLost bool  // a batch's header shows that an earlier write was lost
-	unstamped bool  // a mirrored range of the log contains batches that the mirror has not written
-	hiddenAt  int64 // the lowest source offset of a hidden batch that reaches beyond the visible end, or -1
+	removed   bool // the brokers have removed batches
+	writeLost bool // a batch's header shows that an earlier write was lost
+	unstamped bool // a mirrored range of the log contains batches that the mirror has not written
+	// hiddenAt is the lowest source offset of the hidden batches that have records beyond the last visible record. It is -1 if there is no
+	// such batch.
+	hiddenAt int64
 
-	// offsetsAssumed means that the log's first range is assumed to have the brokers' own offsets, although its first batches are gone.
+	// offsetsAssumed means that the log begins with batches that clients wrote, and that earlier batches are gone. The replay assumes that
+	// clients saw the broker's offsets unchanged. That is wrong if a failover lay among the missing batches.
 	offsetsAssumed bool
-	// doubt says why the records found so far may not belong to one history. Only the leader epoch history of a later failover can clear
-	// the doubt.
+	// doubt, unless empty, is a reason to suspect that some of the records found so far are not really visible. The replay then fails,
+	// unless the leader epoch history of a later failover confirms the records.
 	doubt string
 }
 
@@ -57,8 +60,8 @@ var (
 
 func newLogReplay() *logReplay { return &logReplay{gen: -1, hiddenAt: -1} }
 
-// resume makes the replay start at the newest range of the log that the failover's description d contains. The earlier part of the log
-// needs no checking, because the description was copied from the ledger.
+// resume initialises r from d, a failover's backup of the offset mapping. Only the batches from the mapping's last range on must then be
+// read. The rest of the mapping is trusted, because the backup was copied from the ledger.
 func (r *logReplay) resume(d *Failover) {
 	l := &d.Log
 	s := l.Open()
@@ -98,7 +101,8 @@ func (r *logReplay) end() (v int64) {
 	return v
 }
 
-// add processes the next batch, whose VCount must be set. failover is the description of a failover that the batch contains, or nil.
+// add processes the log's next batch. b.VCount, the number of offsets that the batch covers for clients, must be set. Earlier releases
+// wrote a hidden batch at each failover. If b is such a batch, failover is its content, and otherwise failover is nil.
 func (r *logReplay) add(b epoch.Batch, failover *epoch.Opening) error {
 	r.removed = r.removed || b.P > r.next
 	r.next = b.PEnd()
@@ -125,8 +129,9 @@ func (r *logReplay) add(b epoch.Batch, failover *epoch.Opening) error {
 	case r.gen < 0 || isLaterGeneration(b.Gen, r.gen):
 		return r.beginGeneration(b)
 	case s.Kind == epoch.Native && r.beginsAfterDeletion(s, b):
-		// A mirrored batch follows a failover, and the batches before it are gone. An earlier release's detach may have rewritten the log,
-		// deleted the original, and let clients write again. The log doesn't show which offsets clients saw for those writes.
+		// This mirrored batch comes after a failover, and the batches in between were deleted. An earlier release's detach can leave such a
+		// log: it appended a copy of the records, and deleted the old batches. Clients may have written again afterwards, and the log
+		// doesn't show which offsets they saw for those writes.
 		return errNoDescription
 	default:
 		r.continueGeneration(b)
@@ -134,10 +139,11 @@ func (r *logReplay) add(b epoch.Batch, failover *epoch.Opening) error {
 	return nil
 }
 
-// beginsAfterDeletion reports whether three things are true:
-//   - b belongs to the latest mirrored range of the log (generation).
+// beginsAfterDeletion reports whether the mirrored batch b may be a copy of records whose original batches were deleted. s is the range of
+// the log that began at the latest failover. Three things must be true:
+//   - b has the latest generation number in its header, so it doesn't come from a later failback.
 //   - The brokers have removed the batches before b.
-//   - s, the newest range of the log, has had no visible record.
+//   - s has had no visible record.
 func (r *logReplay) beginsAfterDeletion(s *epoch.Span, b epoch.Batch) bool {
 	return r.removed && b.Gen == r.gen && r.end() == s.VStart
 }
@@ -161,15 +167,18 @@ func (r *logReplay) addVisible(b epoch.Batch, v int64, e int32) {
 	r.hiddenAt = -1
 }
 
-// continueGeneration processes a mirrored batch that doesn't begin a new mirrored range of the log (generation). It applies the same rules
-// as epoch.Walker.
+// continueGeneration decides whether a mirrored batch is visible, and if so adds its records to the result. It is for batches whose header
+// has no new generation number, which would mean that mirroring was restarted. Its rules must match those of epoch.Walker, which decides
+// the same for clients.
 func (r *logReplay) continueGeneration(b epoch.Batch) {
 	s := r.openSpan()
 	hole := b.V - r.chainEnd
 	ofOpenSpan := s.Kind == epoch.Mirrored && s.Gen == b.Gen && s.PEpoch == b.PEpoch
-	// A batch can be visible only if it was written for the newest range of the log, under the broker's leader epoch of that range. A batch
-	// below chainEnd, the end of the previous visible batch, is a duplicate. Each batch's header states the size of the hole before the
-	// batch. If the real hole has another size, a write was lost, and all later batches of the range are hidden (H2).
+	// The batch is visible only if all of these hold:
+	//   - It has the generation number and the broker's leader epoch that are stored in s.
+	//   - It is no duplicate, so it begins at or after chainEnd, the end of the previous visible batch.
+	//   - No write was lost before it. Each header states the size of the hole before its batch, and another size reveals a lost write. All
+	//     later batches of s are then hidden too (H2).
 	if ofOpenSpan && hole >= 0 && !r.writeLost {
 		r.writeLost = !r.removed && min(hole, int64(epoch.HoleMore)) != int64(b.Hole)
 		if !r.writeLost {
@@ -193,7 +202,7 @@ func (r *logReplay) beginGeneration(b epoch.Batch) error {
 	}
 	switch n := len(r.ranges); {
 	case n == 0:
-		r.doubt = "" // No earlier records are left, so earlier doubts no longer matter.
+		r.doubt = "" // No earlier records are left, so it no longer matters whether they were really visible.
 	case v < end && !exact:
 		return fmt.Errorf("its records from offset %d on were written again, and the batch that tells from where is gone", v)
 	case v == end, r.ranges[n-1].epoch == b.Epoch, v > end && exact && next:
@@ -205,8 +214,8 @@ func (r *logReplay) beginGeneration(b epoch.Batch) error {
 	return nil
 }
 
-// applyFailover processes a batch that describes a failover. It checks all visible records against the leader epoch history in the
-// description.
+// applyFailover processes a hidden batch that an earlier release wrote to mark a failover. The batch's content o includes the partition's
+// leader epoch history. applyFailover checks all visible records against that history.
 func (r *logReplay) applyFailover(b epoch.Batch, o *epoch.Opening) error {
 	if r.hiddenAt >= 0 && r.hiddenAt < o.LMO && r.end() < o.LMO {
 		return fmt.Errorf("its failover at offset %d covers the batch at offset %d, which does not fit the batches around it",
@@ -236,13 +245,13 @@ func (r *logReplay) applyFailover(b epoch.Batch, o *epoch.Opening) error {
 func (r *logReplay) beginSpan(s epoch.Span) error {
 	switch {
 	case s.VStart > r.end() && (r.unstamped || r.offsetsAssumed):
-		// The new range begins above the known records, so other visible records may lie in between. Clients have written batches, but no
-		// stored description of a failover gives their offsets. These batches lie either in a mirrored range (unstamped), or at the start
-		// of a log whose first batches are gone (offsetsAssumed).
+		// s begins above the records found so far, so other visible records may lie in between. The log does contain batches that clients
+		// wrote, either after mirrored batches (unstamped) or at its start (offsetsAssumed). Only the backup of a failover could show which
+		// offsets clients saw for these batches, and there is no such backup.
 		return errNoDescription
 	case r.offsetsAssumed && s.VStart <= r.ranges[0].v:
-		// The new range would hide all records found so far. But their offsets were only assumed to be the brokers' own. At their true
-		// offsets, the records may still be visible.
+		// s would hide all records found so far. But the log's first batches are gone, so the offsets of these records are only a guess. At
+		// their true offsets, the records may still be visible. So the replay fails instead of hiding them.
 		return errNoDescription
 	}
 
@@ -284,8 +293,8 @@ func (r *logReplay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	case s.Kind == epoch.Native && r.base != nil:
 		return r.base, nil
 	case s.Kind == epoch.Mirrored && r.base != nil && r.onlyRemoved(s, pEnd):
-		// The stored description (base) shows where mirroring resumed after a failback. The brokers have removed all later batches, so
-		// nothing shows which source offset the copy has reached.
+		// r.base, the backup of the offset mapping, shows where mirroring resumed after a failback. The brokers have removed all batches
+		// that were mirrored since then. So nothing shows which source offset the copy has reached.
 		return nil, errNoBatches
 	case s.Kind == epoch.Native:
 		l := r.lastFailover.Log(s.PStart, s.PEpoch)
@@ -308,8 +317,8 @@ func (r *logReplay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	}
 	l.MaxEpoch = max(l.MaxEpoch, l.Chain.Newest())
 	l.Bump = max(l.Bump, l.MaxEpoch) + unknownMargin
-	// Open a new, empty mirrored range at the end of the log. This hides any delayed writes that may still land. It also shows readers that
-	// gaps below the range come from the log cleaner.
+	// End the current mirrored range of the log, and begin an empty one with a new generation number. Delayed writes still carry the old
+	// number, so they stay hidden. In a range that has ended, readers also put gaps down to the log cleaner, and not to lost writes.
 	l, err := l.Cut(r.end(), pEnd, pe, (r.gen+unknownMargin)&epoch.MaxGeneration)
 	if err != nil {
 		return nil, err
@@ -317,8 +326,8 @@ func (r *logReplay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	return l.WithLiveEnd(r.visiblePEnd), nil
 }
 
-// onlyRemoved reports whether the brokers have removed the batches of s, the newest range of the log. That is so if s has had no visible
-// batch, and the log's end pEnd lies above all batches that were read.
+// onlyRemoved reports whether batches were written to s, the last range of the log, but have been removed. Two facts show that. No visible
+// batch of s was read, and yet the log's end pEnd lies above everything that was read.
 func (r *logReplay) onlyRemoved(s *epoch.Span, pEnd int64) bool {
 	return r.visiblePEnd == s.PStart && r.next < pEnd
 }

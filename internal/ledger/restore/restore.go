@@ -3,8 +3,10 @@
 // An empty ledger looks like a new installation. So [Destination.MarkLost] searches for topics that were mirrored under an earlier ledger
 // (find_lost.go, find_lost_sample.go). It marks their partitions as lost, and the proxy refuses requests for these partitions.
 //
-// A partition's state is restored from an export (export.go), or is rebuilt from its batches' headers and the descriptions of its failovers
-// (rebuild.go, replay.go). Both methods store a state only if the partition's log confirms it. The descriptions of failovers are kept in a
+// There are two ways to restore a partition's state. The state can be imported from an export of the ledger (export.go). Or it can be
+// rebuilt from the batch headers in the partition's log (rebuild.go, replay.go). Both ways store a state only if the log confirms it.
+//
+// The headers don't show the offsets of records that clients wrote after a failover. So each failover's offset mapping is backed up in a
 // separate topic (failovers.go, failovers_writer.go).
 //
 // rename.go moves the ledger of an earlier release to the current topic name.
@@ -156,8 +158,8 @@ func latestEntries(ctx context.Context, cl *kgo.Client, topic string) (all [][]l
 // readBytes is the size of a fetch when a whole log is read.
 const readBytes = 4 << 20
 
-// isLaterGeneration reports whether generation a was assigned after b. A generation is the number of a mirrored range of the log, and wraps
-// around.
+// isLaterGeneration reports whether generation a was assigned after b. A generation is a counter in the headers of mirrored batches. It
+// rises when Lockstep truncates the log, and wraps around.
 func isLaterGeneration(a, b int16) bool {
 	d := (a - b) & 0x7fff
 	return d > 0 && d < 0x4000

@@ -29,7 +29,9 @@ import (
 // builds the chain again, because the SDK reads its files only once.
 type awsChain struct {
 	profile string
-	forUser bool // the login is for a client's user, so the profile must have its own keys or role
+	// forUser is true if Lockstep logs in on a client's behalf. The profile must then have its own keys or role, because the SDK would
+	// otherwise give the client Lockstep's own role.
+	forUser bool
 	*credentialCache[aws.Auth]
 }
 

@@ -24,8 +24,9 @@ import (
 // broker gets a new key.
 const ticketMaxAge = 5 * time.Minute
 
-// kerberos implements the SASL mechanism GSSAPI (RFC 4752) for logins at brokers. The logins at all brokers share one ticket-granting
-// ticket. So a wrong key is rarely presented to the KDC, which might otherwise lock the account.
+// kerberos implements the SASL mechanism GSSAPI (RFC 4752) for logins at brokers. It requests one ticket-granting ticket for all brokers,
+// instead of one for each login. If the key is wrong, the KDC therefore gets few failed requests. Many failed requests might lock the
+// account.
 type kerberos struct {
 	kdc
 	granting *credentialCache[ticket]

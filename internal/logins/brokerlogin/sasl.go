@@ -105,9 +105,9 @@ func secret(key, file, env string) (string, error) {
 	return v, nil
 }
 
-// ownPassword reads the SASL password of Lockstep's own user at a cluster, and remembers the last password that it could read. That
-// password stays in use while the password file is being written or is unusable, because only the brokers can revoke a password. A separate
-// check of the instance's files reports an unusable file.
+// ownPassword reads the SASL password of Lockstep's own user at a cluster. While the password file is being written or is unusable,
+// ownPassword returns the last password that it could read. The brokers may well still accept that password, because a broken file doesn't
+// revoke it. A separate check of the instance's files reports an unusable file.
 type ownPassword struct {
 	of   config.SASL
 	last atomic.Pointer[string]

@@ -12,9 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// These are the limits for logins on behalf of clients. After a switch, thousands of one user's clients may log in at once. These logins
-// always report their outcome to the [loginThrottle], so no timeout is needed to detect a refusal. The timeout can therefore be long enough
-// for slow logins.
+// These constants limit the logins that Lockstep makes on behalf of one user's clients. After a switch, thousands of these clients may log
+// in at once.
+//
+// The timeout is long enough for slow logins. Lockstep's own logins need a short timeout, because kgo doesn't report refusals, and only the
+// timeout reveals them. Logins on behalf of clients report each refusal directly.
 const (
 	userLoginsAtOnce = 256
 	userLoginTimeout = endpointTimeout + 5*time.Second
@@ -28,8 +30,9 @@ func Password(s config.SASL) (string, error) {
 	return secret("sasl.password", s.PasswordFile, s.PasswordEnv)
 }
 
-// ForUser returns the SASL mechanism with which Lockstep logs in on behalf of a client's user, or nil if s has no mechanism. The caller
-// reads the password, so that the password and the user name change together.
+// ForUser returns the SASL mechanism with which Lockstep logs in on behalf of a client's user, or nil if s has no mechanism. For PLAIN and
+// SCRAM, the mechanism always uses the given password, and never rereads the password file. Otherwise it could combine a new password with
+// the old user name, when an operator changes both.
 func ForUser(s config.SASL, password string) (m sasl.Mechanism, err error) {
 	switch {
 	case s.Mechanism == "PLAIN":

@@ -213,7 +213,9 @@ func (in *loginAttempt) Failed(err error, refused bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.end(in)
-	if refused { // back off even if the login has already timed out, so that the broker's error replaces the unfinishedError
+	if refused {
+		// The login may already have timed out, which has stored a generic error in l.lastErr. Call backOff in that case too, because it
+		// overwrites l.lastErr with the broker's real error.
 		l.backOff(time.Now(), err)
 	}
 }

@@ -25,7 +25,8 @@ const (
 
 	atOnce     = 8 // the limit on concurrent login tests started by Repeat
 	queueLimit = 30 * time.Second
-	// divertLimit is the timeout of a login that is diverted to the other cluster. The client waits meanwhile.
+	// divertLimit is the timeout for testing a client's SCRAM credentials at the other cluster. The test relays one of the client's real
+	// logins to that cluster, so the client waits meanwhile.
 	divertLimit = 5 * time.Second
 )
 
@@ -36,10 +37,12 @@ type Scheduler struct {
 	spawn func(func(context.Context)) bool
 	slots chan struct{}
 
-	mu         sync.Mutex
-	next       map[needs.Key]time.Time // when each login may be tested again
-	swept      time.Time
-	diversions map[needs.Key]*diversion // nil unless an operator has requested tests of logins
+	mu    sync.Mutex
+	next  map[needs.Key]time.Time // when each login may be tested again
+	swept time.Time
+	// diversions has the tests that redirect a client's real SCRAM login to the other cluster. It is nil unless an operator has requested
+	// tests of logins.
+	diversions map[needs.Key]*diversion
 	// open counts the calls of Open that await their Close. An operator's request can arrive through either cluster's ledger, so two
 	// requests may overlap.
 	open int
@@ -50,8 +53,8 @@ type Scheduler struct {
 type diversion struct {
 	requestedAt time.Time
 	begun       bool
-	// clients has the clients whose login the cluster in use has accepted. Only their logins are diverted. Any other client may have a
-	// different password, so a test with its login would show nothing about the accepted clients.
+	// clients is the set of clients whose next login may be redirected for the test. They have all logged in successfully at the cluster in
+	// use. Another client of the same user may have a wrong password, so testing its login would show nothing about the working clients.
 	clients map[clients.Client]bool
 }
 
@@ -98,8 +101,9 @@ func (ts *Scheduler) storeResult(k needs.Key, c needs.ExampleClient, refusal str
 	ts.table.Note(k, c, nil)
 }
 
-// Repeat tests a client's login at the other cluster with the client's SASL token, if such a test is due. It wipes the token from memory in
-// any case. Without a token, the test ends after the handshake.
+// Repeat tests a client's login by sending the client's SASL token to the other cluster too. It skips the test if the same login was tested
+// recently. If token is nil, the test covers only the steps that need no secret, up to the SASL handshake. Repeat wipes the token from
+// memory in any case.
 func (ts *Scheduler) Repeat(t Trial, token []byte) {
 	if !ts.tryBegin(t.Key) || !ts.spawn(func(ctx context.Context) {
 		defer clear(token)
@@ -119,16 +123,17 @@ func (ts *Scheduler) Repeat(t Trial, token []byte) {
 	}
 }
 
-// Withhold stores in the table that a login is deliberately not tested. It is for a login whose secret would be less well protected on the
-// connection to the other cluster.
+// Withhold stores "deliberately not tested" as the result for a client's login. It is used if the test would expose the client's secret,
+// because the connection to the other cluster is less secure than the client's current connection.
 func (ts *Scheduler) Withhold(t Trial) {
 	if ts.tryBegin(t.Key) {
 		ts.storeResult(t.Key, t.Client, needs.Withheld)
 	}
 }
 
-// Open makes the tests of all logins due at once. It also allows SCRAM logins to be diverted to the other cluster as a test, until Close is
-// called.
+// Open begins a period in which clients' logins are tested at the other cluster on an operator's request. Every login is tested again, even
+// if it was tested recently. During the period, a client's real SCRAM login may be redirected to the other cluster, which is the only way
+// to test it. [Scheduler.Close] ends the period.
 func (ts *Scheduler) Open() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
@@ -137,7 +142,8 @@ func (ts *Scheduler) Open() {
 	ts.diversions = map[needs.Key]*diversion{}
 }
 
-// Close ends one call of Open. Logins are no longer diverted once every Open has been closed.
+// Close ends the period of login tests that [Scheduler.Open] has begun. Such periods may overlap. When the last one ends, clients' SCRAM
+// logins are no longer redirected to the other cluster for testing.
 func (ts *Scheduler) Close() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
@@ -147,9 +153,12 @@ func (ts *Scheduler) Close() {
 	}
 }
 
-// RequestDiversion registers a client that is logged in, so that its next login is diverted to the other cluster as a test. It returns
-// false if diversions are not allowed or no test is due. It also returns false if the test has already begun, or was already requested
-// within the duration pause.
+// RequestDiversion registers a logged-in client, so that its next login is redirected to the other cluster to test the credentials there.
+// It returns true if the caller should now make the client log in again. It returns false in these cases:
+//
+//   - No operator has requested login tests (see [Scheduler.Open]).
+//   - The same login was tested recently, or its test has begun.
+//   - Less time than `pause` has passed since RequestDiversion last returned true for this login.
 func (ts *Scheduler) RequestDiversion(k needs.Key, c clients.Client, pause time.Duration) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
@@ -177,8 +186,9 @@ func (ts *Scheduler) ShouldDivert(k needs.Key, c clients.Client) bool {
 	return r != nil && !r.begun && r.clients[c]
 }
 
-// Divert tests a SCRAM login by relaying the client's two messages to the other cluster. It passes the broker's response to the first
-// message to the function challenge. If Divert returns true, end is called when the test is over.
+// Divert tests a client's SCRAM login by relaying it to the other cluster. The client's two messages arrive on the channel `tokens`. Divert
+// passes the broker's response to the first message to the callback `challenge`, which must forward it to the client. Divert reports
+// whether it has started the test. If so, it calls the callback `end` when the test is over.
 func (ts *Scheduler) Divert(t Trial, tokens <-chan []byte, challenge func([]byte), end func()) bool {
 	return ts.tryBegin(t.Key) && ts.spawn(func(ctx context.Context) {
 		defer end()

@@ -19,8 +19,8 @@ import (
 // initial value up to its maximum.
 const (
 	afterSuccess = time.Hour
-	// These two apply to a login that real clients have used. For any other login, the pause after failures doubles from maxAfterFailure up
-	// to afterSuccess.
+	// afterFailure and maxAfterFailure are the first and the longest pause after failed tests of a login that real clients use. A login
+	// that no client uses is tested less often. Its pause begins at maxAfterFailure, and grows to an hour (afterSuccess).
 	afterFailure, maxAfterFailure = time.Minute, 5 * time.Minute
 	afterUnknown, maxAfterUnknown = 2 * time.Second, 30 * time.Second
 	portInterval                  = 15 * time.Second
@@ -46,7 +46,8 @@ type task struct {
 }
 
 // taskKey identifies a periodic login test by its user, cluster and login method. With this key, a test keeps its result when the list of
-// tests is rebuilt. The method (attempt) is zero if the fronts have seen no client of the user.
+// tests is rebuilt. The field attempt holds the login method that the user's clients use. It is zero if the fronts have seen no such
+// client, so that the method is unknown.
 type taskKey struct {
 	id   users.ID
 	side epoch.Side
@@ -90,8 +91,8 @@ func (t *task) storeResult(r result, now time.Time) {
 
 func idOf(l needs.Login) users.ID { return users.ID{Username: l.User, Subject: l.Claim().Subject} }
 
-// plan builds the tasks for a table of users. seenLogins has the logins that clients have recently made through Lockstep. If a user's entry
-// has not changed, its tasks keep their results.
+// plan rebuilds the list of periodic login tests (tasks), for the users in table. seenLogins has the logins that clients have recently made
+// through Lockstep. If a user's entry has not changed, its tests keep their results.
 func (r *scheduler) plan(table *users.Table, seenLogins map[needs.Login]bool) {
 	was := r.byKey
 	r.table = table
@@ -125,7 +126,9 @@ func (r *scheduler) plan(table *users.Table, seenLogins map[needs.Login]bool) {
 			if !w.Swap {
 				a.mechanism = l.Mechanism
 			}
-			if w.Swap || a.mechanism != "" { // skip a login by certificate that is not swapped, because only a front can test it
+			if w.Swap || a.mechanism != "" {
+				// If a client logs in by certificate and the login is not swapped, the test needs that certificate. Only a front has the
+				// certificate, so skip the login here.
 				t := add(u, taskKey{u.ID, w.side, a}, a)
 				t.seenLogins = append(t.seenLogins, l)
 			}
@@ -134,8 +137,8 @@ func (r *scheduler) plan(table *users.Table, seenLogins map[needs.Login]bool) {
 	for side := range epoch.Side(2) {
 		attempts := r.guessAttempts(side)
 		for _, u := range table.All() {
-			// Skip a user whose clients the fronts have seen, because the tasks above test their real logins. Also skip the user if
-			// attempts is empty, which means that no listener that swaps logins has an address at this cluster.
+			// Skip a user whose clients the fronts have seen, because the loop above has planned tests of their real logins. If attempts is
+			// empty, skip all users, because no listener that swaps logins connects to this cluster.
 			if seen[u] || len(attempts) == 0 {
 				continue
 			}
@@ -161,9 +164,10 @@ func compareLogins(a, b needs.Login) int {
 		cmp.Compare(a.Mechanism, b.Mechanism), a.Listener-b.Listener)
 }
 
-// guessAttempts returns the login methods to test at a cluster for a user whose clients the fronts have not seen. It omits a listener's
-// route to the cluster if another listener's route is better protected. The user's clients might never use the weaker route, so no secret
-// is sent over it.
+// guessAttempts returns the ways to log in that are tested at a cluster for a user whose clients the fronts have not seen. Each way
+// combines a SASL mechanism with one listener's settings for connecting to the brokers, such as port and TLS. If some listeners' settings
+// are less secure than others', they are left out. The user's clients might never use those listeners, so the test must not expose the
+// user's secret through them.
 func (p *Checker) guessAttempts(side epoch.Side) (attempts []attempt) {
 	var routes []*route
 	for _, both := range p.routes {
@@ -186,8 +190,9 @@ func (p *Checker) guessAttempts(side epoch.Side) (attempts []attempt) {
 	return attempts
 }
 
-// outrankedBy reports whether o, another route to the same cluster, should be tested instead of w. A route that swaps logins is preferred
-// as the better guess. Otherwise the better protected route is preferred.
+// outrankedBy compares two listeners' settings for connecting to the same cluster, when it is unknown which listener a user's clients use.
+// It reports whether the user's login should be tested with o instead of w. A listener that swaps logins is preferred, because the clients
+// more likely use it. Otherwise the settings with the more secure connection are preferred.
 func (w *route) outrankedBy(o *route) bool {
 	switch {
 	case o.Swap != w.Swap:

@@ -15,8 +15,9 @@ import (
 
 const (
 	stepInterval = time.Second
-	// atOnce is how many tests each queue runs concurrently. A test that is still running at the scheduler's next step no longer counts
-	// towards this limit, so hanging tests don't delay other tests. The timeout trialLimit still bounds the number of hanging tests.
+	// atOnce is how many login tests run concurrently for one cluster and SASL mechanism. A test counts towards this limit only until the
+	// scheduler's next tick (stepInterval), so hanging tests don't delay other tests. The timeout trialLimit still bounds the number of
+	// hanging tests.
 	atOnce     = 8
 	trialLimit = 12 * time.Second
 )
@@ -134,8 +135,8 @@ func (r *scheduler) work(ctx context.Context, once bool) {
 		case e := <-ends:
 			r.end(e, time.Now())
 			if e.got.state != needs.Pending && !e.begun.Before(stepped) {
-				// Start the queue's next test at once. After an unknown outcome, that test waits for the next step instead, to limit the
-				// rate of tests at a dead cluster.
+				// The test had a clear result, so start the next test from the same queue at once. A test without a clear result starts no
+				// successor, and its queue waits for the timer. That limits the rate of tests at a dead cluster.
 				begin(e.queueKey())
 			}
 			running--
@@ -184,8 +185,8 @@ func (r *scheduler) end(e finishedTrial, now time.Time) {
 	r.stale = r.stale || r.reportedResult(e.task) != before
 }
 
-// needsTrial reports whether a task has not been tested since the scheduler started, or since the operator's last request to repeat all
-// tests.
+// needsTrial reports whether the test of a login or a port has yet to run for the first time. After an operator's request to repeat all
+// tests, earlier runs don't count.
 func (r *scheduler) needsTrial(t *task) bool {
 	return r.o.Own[t.route().side] != nil && (t.tried.IsZero() || t.tried.Before(r.requestSeenAt))
 }
@@ -200,8 +201,8 @@ func (r *scheduler) reportedResult(t *task) result {
 	return t.result
 }
 
-// dueQueues sorts the tasks that are due into their queues. The tasks for which needsTrial is true come first, and then the tasks that have
-// waited longest.
+// dueQueues returns the tests of logins and ports that are due, in one queue for each cluster and SASL mechanism. A queue begins with the
+// tests that have never run, or that an operator wants repeated. The other tests follow, with the most overdue first.
 func (r *scheduler) dueQueues(now time.Time, once bool) map[queueKey][]*task {
 	var untested, others []*task
 	for _, t := range r.tasks {
@@ -252,9 +253,11 @@ func (r *scheduler) refresh(now time.Time, seen []needs.Observations) {
 	r.publish()
 }
 
-// sampleClientLogins updates the tasks from the outcomes of the logins that the proxy has made for real clients. An outcome doesn't show
-// through which listener the client came. So if several tasks test the same account, an outcome doesn't change their results, and only
-// makes their next tests due earlier.
+// sampleClientLogins uses the outcomes of the logins that the proxy has made for real clients to update the results of the periodic login
+// tests.
+//
+// An account may have several tests, one for each listener, and an outcome doesn't show through which listener the client came. For such an
+// account, the outcome changes no result, and only makes the tests run again sooner.
 func (r *scheduler) sampleClientLogins(now time.Time) {
 	for _, t := range r.tasks {
 		a := t.account()

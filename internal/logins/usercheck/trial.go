@@ -51,8 +51,8 @@ func errorText(err error) string {
 	}, string(text[:min(len(text), longest)]))
 }
 
-// firstOf returns the first result that has the first of the given states. If there is none, it tries the next state, and so on. If no
-// result has any of the states, it returns a pending result.
+// firstOf picks one of the results by its state. The states are given in order of preference, and among results with the same state, the
+// earliest wins. If no result has any of the states, firstOf returns a pending result.
 func firstOf(results []result, states ...needs.State) result {
 	for _, s := range states {
 		if i := slices.IndexFunc(results, func(r result) bool { return r.state == s }); i >= 0 {
@@ -138,8 +138,9 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 		// and Lockstep.
 		return result{state: needs.Unsafe}
 	case a.guessed && a.mechanism == "PLAIN" && a.protection < tlsconf.Verified:
-		// Skip the test, because PLAIN would reveal the password to a broker whose certificate is not verified. No real client is known to
-		// take that risk. The user's clients may all use SCRAM, which never sends the password itself.
+		// No client of this user has been seen, so PLAIN is only a guess. Skip the test, because it would reveal the password to a broker
+		// whose certificate is not verified. The real clients may never take that risk, because they may all use SCRAM, which doesn't send
+		// the password.
 		return result{state: needs.Unsafe}
 	}
 

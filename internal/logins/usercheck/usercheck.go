@@ -1,6 +1,6 @@
 // Package usercheck tests, from this machine, each entry of the users file, and each broker port that is configured under a listener's `at`
-// key. One such test is called a trial. Every instance repeats the trials continuously, and `lockstep check` runs them once. Package needs
-// evaluates the results.
+// key. One such test is called a trial. Every instance repeats the trials continuously, and `lockstep check` runs them once. The results
+// are evaluated in internal/clients/needs.
 //
 //   - listener_dial.go connects to a cluster in the same way as for a listener's clients, and tests the port.
 //   - trial.go tests a login.
@@ -49,8 +49,8 @@ type Checker struct {
 	recheckRequested atomic.Pointer[time.Time]
 }
 
-// New returns a Checker, without starting a goroutine. It returns nil if there is nothing to test: no listener swaps logins, and no
-// listener has its own broker port.
+// New returns a Checker, without starting a goroutine. A Checker is needed only if some listener swaps logins, or sends its clients to a
+// different broker port from the one that Lockstep itself uses. Otherwise New returns nil.
 func New(o Options) (*Checker, error) {
 	sides := o.Config.LoginClusters()
 	if !slices.ContainsFunc(o.Config.Listeners, func(l config.Listener) bool {
@@ -83,16 +83,16 @@ func (p *Checker) Report() *needs.LoginReport {
 	return p.report.Load()
 }
 
-// Recheck makes the Checker test every login and port again. The parameter is the time of the operator's request. When all these tests have
-// finished, the report contains that time.
+// Recheck makes the Checker repeat all its tests of users' logins and brokers' ports. The argument is the time of the operator's request.
+// When all tests have finished, the result of [Checker.Report] contains that time, which shows the requester that the results are new.
 func (p *Checker) Recheck(requested time.Time) {
 	if p != nil {
 		p.recheckRequested.Store(&requested)
 	}
 }
 
-// Describe adds the listeners' connection settings and the users' principals to c, the input from which package needs evaluates the
-// results.
+// Describe adds to c what is required to interpret the results of the login tests: each listener's settings for connecting to the brokers,
+// and each user's principals.
 func (p *Checker) Describe(c *needs.Input) {
 	if p != nil {
 		c.Routes = p.listenerSettings

@@ -94,6 +94,6 @@ func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration
 	return life, err
 }
 
-// errConnectionEnded replaces a connection's error during a login, so that the failure doesn't count as a refusal. Otherwise one broker's
-// shutdown would delay the user's logins at the other brokers.
+// errConnectionEnded replaces a connection's error during a login, so that the failure doesn't count as a refusal. After a refusal,
+// Lockstep pauses the user's logins at all brokers of the cluster. One broker's shutdown must not cause such a pause.
 var errConnectionEnded = errors.New("the connection has ended")

@@ -15,8 +15,8 @@ type Client struct {
 	mechanism string
 }
 
-// In looks the client up in a newer table of users. It returns an error if the client's entry or password has been removed. The client's
-// connection must then be closed.
+// In returns the same client with its user's entry from a newer table, after a reload of the users file. It returns an error if the entry
+// or the client's password has been removed. The client's connection must then be closed.
 func (c *Client) In(later *Table) (*Client, error) {
 	u := later.Find(c.ID)
 	if u == nil {
@@ -34,11 +34,12 @@ func (c *Client) In(later *Table) (*Client, error) {
 	return now, nil
 }
 
-// KeepsAccount checks whether Lockstep's login for u at one cluster is still valid after a reload of the users file. The parameter later is
-// the user's reloaded entry. KeepsAccount returns an error if the account has become unusable, or if the entry now has a different account.
+// KeepsAccount checks whether a connection of user u may stay open after a reload of the users file. Lockstep has logged in at a cluster on
+// u's behalf, with the account that u's entry gives for that cluster. KeepsAccount returns an error if the reloaded entry (`later`) has a
+// different or an unusable account.
 //
-// A new secret for the same account is not an error, because no client has authenticated with the account's old secret. The next login uses
-// the new secret.
+// A new secret for the same account is not an error. Only Lockstep uses that secret, and clients authenticate with their own. Lockstep's
+// next login uses the new secret.
 func (u *User) KeepsAccount(later *User, at epoch.Side) error {
 	was, now := u.Accounts[at], later.Accounts[at]
 	switch {

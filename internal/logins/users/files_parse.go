@@ -196,8 +196,10 @@ func (r *tableBuilder) previousUser(e fileEntry) *User {
 	return nil
 }
 
-// tryAdd adds an entry to the table and returns its user, or returns nil if the entry is unusable. If the entry is already in force, a
-// mistake in its password files doesn't exclude it. So the user's ACLs keep their principals.
+// tryAdd adds an entry to the table and returns its user, or returns nil if the entry is unusable.
+//
+// inForce means that the previous table had the same entry. Such an entry is kept even if one of its password files has a mistake. The
+// entry also maps the user's principal between the clusters, and the mirror needs that mapping to copy the user's ACLs.
 func (r *tableBuilder) tryAdd(e fileEntry, inForce bool) *User {
 	u := &User{ID: e.id(), Place: fmt.Sprintf("%s, line %d", e.path, e.Line()), entry: e}
 	var secretErr error
@@ -252,8 +254,9 @@ func (r *tableBuilder) summary() (all error) {
 	return all
 }
 
-// add fills in u from its entry, and reserves the user's name, logins and principals. If a password file has a mistake, add passes the
-// error to badSecret, and continues.
+// add fills in u from e, the user's entry in the users file. It registers the user's name, logins and principals in the table, and returns
+// an error if another user or Lockstep itself already has one of them. If a password file has a mistake, add passes the error to badSecret,
+// and continues.
 func (r *tableBuilder) add(u *User, e config.User, badSecret func(error)) (err error) {
 	if other := r.byID[u.ID]; other != nil {
 		return fmt.Errorf("client: %q has an entry already (%s)", u.ID, other.Place)
@@ -303,8 +306,11 @@ func (r *tableBuilder) loadPasswords(u *User, path string, was *User) error {
 	return nil
 }
 
-// account returns the account for the SASL settings s, and reuses the previous account if nothing has changed. It also returns an account
-// when it returns an error. That account is unusable, unless the previous password may still be right.
+// account returns the credentials with which Lockstep logs in at a cluster on a user's behalf, for the SASL settings s. If nothing has
+// changed, it returns the previous Account (`was`).
+//
+// The Account is never nil, even with an error. If the settings are unchanged and the password file is faulty, but not deleted or empty,
+// the previous Account stays in use. After any other error, the Account refuses all logins.
 func (r *tableBuilder) account(s config.SASL, was *Account) (*Account, error) {
 	var c fileContent
 	if s.PasswordFile != "" {
@@ -347,9 +353,11 @@ func (r *tableBuilder) reserveLogin(u *User, side int, own identity) error {
 	return nil
 }
 
-// reservePrincipal reserves the user's principal at a cluster. It returns an error if the principal belongs to another user or to Lockstep.
-// name is the user name that the brokers see. That name must not be Lockstep's own either, even if the user's entry states a different
-// principal.
+// reservePrincipal registers the user's principal at a cluster, so that no later entry can have it too. It returns an error if the
+// principal already belongs to another user or to Lockstep.
+//
+// name is the user name with which the user logs in at the brokers. An entry can state a principal that differs from this name, so the name
+// is compared with Lockstep's own user name too.
 func (r *tableBuilder) reservePrincipal(u *User, side int, name string) error {
 	switch p := u.Principals[side]; {
 	case p == "":

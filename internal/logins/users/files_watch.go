@@ -21,8 +21,8 @@ const (
 	// blankPolls is how many polls in a row must find a file empty before the change is accepted. It is higher than settledPolls, because a
 	// file stays empty while a command with redirected output is still running.
 	blankPolls = 4
-	// maxDelayPolls is the most polls by which a finished change is delayed while another file is still changing. The operator may be
-	// moving a user from one file to the other.
+	// maxDelayPolls is for how many polls one file's finished change may wait while another file is still changing. Waiting lets both
+	// changes take effect together. Otherwise a user that the operator moves from one file to the other could briefly be in neither.
 	maxDelayPolls = 2
 )
 
@@ -132,8 +132,9 @@ func (w *watchedFile) settled() bool {
 // watcher polls the users files and password files, and keeps the content of each file. It accepts a change only when the file has stopped
 // changing, so that a half-written file is not used. Only one goroutine at a time may use it.
 type watcher struct {
-	files  map[fileKey]*watchedFile
-	waited int // for how many polls finished changes have been delayed
+	files map[fileKey]*watchedFile
+	// waited counts the polls for which a file's finished change has been held back, because another file is still changing.
+	waited int
 }
 
 // content returns a file's accepted content, which is the last content that stopped changing. If the file is not watched yet, content reads
@@ -164,8 +165,9 @@ func (k fileKey) missing() fileContent {
 // sweep stops watching the files whose content was not requested since the last sweep, and the users files that are deleted.
 func (w *watcher) sweep() {
 	maps.DeleteFunc(w.files, func(k fileKey, f *watchedFile) bool {
-		// A users file counts as deleted only if both its accepted content and the last poll show it as missing. A file that has just
-		// appeared is missing only in f.accepted, and must stay watched until its content has stopped changing.
+		// f.accepted is the content that is in force, and f.seen is what the last poll has read. A users file counts as deleted only if
+		// both say that it is missing. A new file must stay watched, although f.accepted says "missing" until the file has stopped
+		// changing.
 		deleted := k.kind == usersFile && f.accepted.missing && f.seen.missing
 		return !f.used || deleted
 	})

@@ -19,8 +19,9 @@ func (u *User) ChangesPassword() bool { return len(byLine(u.passwords)) > 1 }
 // ChangesPasswords reports whether any user has two passwords.
 func (t *Table) ChangesPasswords() bool { return t != nil && t.hasPasswordChange }
 
-// ChangesPassword reports whether the first message of a login is for a user that has two passwords. It doesn't verify the client, doesn't
-// change the exchange, and doesn't block.
+// ChangesPassword reports whether a login is for a user whose password is being changed, so that both the old and the new password are
+// valid. It reads the user name from the login's first message. It doesn't verify the client, doesn't change the exchange, and doesn't
+// block.
 func (p *SASLExchange) ChangesPassword(message string) bool {
 	peek := *p
 	if p.mechanism == "PLAIN" {

@@ -12,9 +12,9 @@ import (
 
 // A client address may try freeGuesses wrong passwords for one user name at once, and then one more in each guessInterval.
 //
-// The interval can't be much longer. SCRAM doesn't reveal that two logins have the same wrong password. So many clients with an outdated
-// password look like an attacker who is guessing, and a login with the right password waits behind all of them. With this interval, 300
-// such clients delay that login by 3 s.
+// The interval is short because it also delays correct logins: all logins for one name from one address wait in the same queue. Many
+// clients with an outdated password may share that address. With SCRAM, each of their logins counts as a new guess, because SCRAM doesn't
+// reveal that the password is the same. With this interval, 300 such clients delay a correct login by 3 s.
 const (
 	freeGuesses   = 50
 	guessInterval = 10 * time.Millisecond

@@ -46,8 +46,12 @@ func (u *User) setPasswords(text string, was *User) error {
 	return err
 }
 
-// parsePasswords returns all possible passwords in a password file's text, even if it also returns an error. The error's text is meant to
-// follow the file's name, and quotes nothing from the file. The parameter known has the user's earlier passwords.
+// parsePasswords returns the passwords in a password file's text, even if it also returns an error. One line can yield several passwords,
+// such as with and without surrounding white space. `known` has the user's earlier passwords, and is used to recognise one that was
+// commented out with #.
+//
+// The error quotes nothing from the file. Its text, such as "has only comments", lacks a subject, so the caller must put the file's name
+// before it.
 func parsePasswords(text string, known []*password) (all []*password, mistake error) {
 	setMistake := func(err error) {
 		if mistake == nil {
@@ -56,7 +60,8 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 	}
 	text = strings.TrimSuffix(text, "\x1a") // `copy a+b` on Windows appends Ctrl-Z.
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
-	hashed := 0 // the number of a line that could be a comment or a password
+	// A line such as "#abc" could be a comment or a password. hashed is the number of the last such line, or 0 if there is none.
+	hashed := 0
 	for i, joined := range strings.Split(text, "\n") {
 		// If two files were concatenated, a byte order mark shows where the second file began, even if the first file lacked a final line
 		// break.

@@ -19,11 +19,13 @@ const (
 	Stated                            // the user's entry states the principal
 	ByUsername                        // the user name of PLAIN or SCRAM
 	ByKerberos                        // the first part of a Kerberos principal
-	BySubject                         // the subject of the client's certificate, which the brokers see only with client_identity
+	// BySubject is the subject of the client's certificate. The brokers see that subject only if the listener has the setting
+	// client_identity, with which Lockstep presents a certificate in the client's name.
+	BySubject
 	// ByRareSubject is like BySubject, but the brokers may format the subject differently from the user's entry.
 	ByRareSubject
-	// NoLogin is for a user without a certificate, at brokers that require no login. These brokers see only Lockstep's connection, and
-	// can't identify the user.
+	// NoLogin means that the brokers can't identify the user. They require no SASL login, and the user has no certificate from which they
+	// could derive a principal. They see only Lockstep's connection.
 	NoLogin
 )
 
@@ -71,7 +73,7 @@ func (u *User) setPrincipal(side int, client config.Client, at config.Account, s
 type Certificate struct {
 	OfClient bool   // the certificate has the same subject as the client's own certificate
 	Subject  string // the subject if OfClient is false; "" if the brokers get no certificate
-	// FromCertificates is true if the listener requests certificates from its clients.
+	// FromCertificates is true if clients can identify themselves to this listener with a TLS certificate.
 	FromCertificates bool
 }
 
@@ -79,8 +81,11 @@ type Certificate struct {
 // one entry for each listener that verifies logins.
 type Certificates [2][]Certificate
 
-// Shown returns the certificates that Lockstep may present to one cluster's brokers for a user. If c is nil, the result has a single
-// element. That element stands for the user's own certificate, or for no certificate if the user has none.
+// Shown returns the certificates that Lockstep may present to one cluster's brokers on behalf of u, depending on the listener that u's
+// clients use.
+//
+// A nil receiver has no information about listeners. The result is then a single Certificate, which has u's own subject if u logs in by
+// certificate, and otherwise means "no certificate".
 func (c *Certificates) Shown(u *User, side epoch.Side) []Certificate {
 	if c == nil {
 		return []Certificate{{OfClient: u.Subject != ""}}

@@ -207,8 +207,9 @@ func (p *SASLExchange) namedUser() *User {
 	return &User{}
 }
 
-// verify returns a verified client of u if the function fits returns true for one of u's current passwords. It first waits for the rate
-// limit on password guesses. passwordHash is a keyed hash of the client's password, or 0 if the mechanism doesn't reveal the password.
+// verify checks a client's login against the passwords of user u, and returns the verified client if a current password matches. The
+// callback `fits` compares the login with one password. verify first waits for the rate limit on password guesses. passwordHash is a keyed
+// hash of the client's password, or 0 if the mechanism doesn't reveal the password.
 func (p *SASLExchange) verify(ctx context.Context, u *User, passwordHash uint64, fits func(*password) bool) (*Client, error) {
 	known := slices.Concat(u.passwords, u.former)
 	fitting := -1

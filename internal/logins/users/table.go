@@ -88,9 +88,9 @@ func (t *Table) OfCertificate(c *x509.Certificate) *Client {
 	return &Client{User: u}
 }
 
-// Rename translates a user's principal from one cluster to the other. The parameter to is the target cluster. ok is false if no entry has
-// both principals. The ACLs and quotas of such a principal must not be copied, because its name may belong to a different user at the
-// target cluster.
+// Rename translates a user's principal into the same user's principal at the target cluster (`to`), according to the users file. ok is
+// false if the file has no translation for the principal. The principal's ACLs and quotas must then not be copied, because the same name
+// may belong to a different user at the target cluster.
 func (t *Table) Rename(principal string, to epoch.Side) (renamed string, ok bool) {
 	if t == nil || principal == Everybody {
 		return principal, true

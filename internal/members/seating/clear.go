@@ -16,7 +16,8 @@ import (
 func (c Destination) endedAttempts() (all []seatnote.Attempt) {
 	for _, n := range seatnote.VacantNote.All(c.Notes.View) {
 		if a, _ := seatnote.VacantNote.Read(n); a != nil && c.hasEnded(*a) {
-			// An unreadable note is skipped. The seats of its attempt expire with their sessions.
+			// a is nil if the ledger entry is unreadable. That attempt is left out, and its seats leave their groups when their sessions
+			// expire.
 			all = append(all, *a)
 		}
 	}
@@ -48,8 +49,9 @@ func (c Destination) clearAttempt(ctx context.Context, a seatnote.Attempt) error
 			return g != nil && g.Attempt == a
 		}
 		groups, unlisted := groupmove.ActiveGroups(ctx, c.Client, own)
-		// The groups were described first, and the ledger is read to its end afterwards. So if the ledger still lists the attempt's seats
-		// as vacant, no described member can be a client, or a seat of a later attempt.
+		// Only members that are unused seats of this switch attempt may be removed. To check that, the ledger is read to its end after the
+		// groups were described. If the ledger still says that no client has taken these seats over, the described members can't include a
+		// client or a seat of a later attempt.
 		now, err := c.Notes.View.Sync(ctx, time.Now())
 		if err != nil {
 			return err
@@ -64,7 +66,7 @@ func (c Destination) clearAttempt(ctx context.Context, a seatnote.Attempt) error
 	return c.Writer.PutNotes(ctx, append(over, seatnote.UnconfirmedCommitNote.Tombstone(a.ID()), seatnote.VacantNote.Tombstone(a.ID()))...)
 }
 
-// Sweep removes the ledger notes of the groups in which no seat is a member any more.
+// Sweep cleans up the ledger entries that list each group's seats. It deletes a group's entry once all of these seats have left the group.
 func (c Destination) Sweep(ctx context.Context) error {
 	view := c.Notes.View
 	noted := map[*ledger.Note]*seatnote.Group{}

@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// maxConcurrentSeats limits the number of connections on which seats wait for their coordinators. A group with more seats than this is
-// processed alone.
+// maxConcurrentSeats limits how many seats are worked on at the same time, because each seat occupies a connection while it waits for the
+// coordinator's response. If a single group has more seats than this, no other group is worked on until that group is done.
 const maxConcurrentSeats = 256
 
 // groupRunner is a pool of goroutines that work on the seats of many consumer groups concurrently. It limits the total number of seats in

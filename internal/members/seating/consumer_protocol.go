@@ -30,8 +30,8 @@ func (c Destination) refusesUpgrades(ctx context.Context) bool {
 	return policy == "downgrade" || policy == "disabled"
 }
 
-// upgradeAll upgrades the seats to the consumer protocol, in the groups whose clients use that protocol. After the upgrade, the seats can
-// no longer be adapted to changes in their group.
+// upgradeAll converts seats from the classic group protocol to the consumer protocol (KIP-848), in the groups whose clients use KIP-848. It
+// must run after the last change to the seats' assignments, because Lockstep can set assignments only in a classic group.
 func (m *Mover) upgradeAll(ctx context.Context) error {
 	var topics []string
 	for _, s := range m.allGroups() {
@@ -51,7 +51,9 @@ func (m *Mover) upgradeAll(ctx context.Context) error {
 	if err := each(func(s *seatedGroup) error { return m.upgrade(ctx, s) }); err != nil || len(topics) == 0 {
 		return err
 	}
-	// The partitions are counted after the upgrade. The coordinator itself detects any partitions that are added later.
+	// The coordinator doesn't rebalance for partitions that already existed when the seats changed to the consumer protocol. So the
+	// subscribed topics' partitions are counted now, to find any that no seat owns. The coordinator itself detects the partitions that are
+	// added later.
 	var now *ask.Snapshot
 	if err := retry(ctx, func(ctx context.Context) (err error) {
 		now, err = ask.Topics(ctx, m.To.Client, slices.Compact(slices.Sorted(slices.Values(topics)))...)
@@ -80,7 +82,8 @@ func (m *Mover) upgrade(ctx context.Context, s *seatedGroup) error {
 			case errors.Is(err, kerr.GroupIDNotFound):
 				return errNoUpgrade
 			case err != nil && !errors.Is(err, kerr.UnreleasedInstanceID):
-				// UNRELEASED_INSTANCE_ID occurs when the heartbeat is retried after a lost response.
+				// All errors are returned except UNRELEASED_INSTANCE_ID. That error is harmless: it occurs when the heartbeat is retried
+				// after a lost response.
 				return err
 			case epoch != s.generation: // Kafka 4.0 runs its assignor at an upgrade
 				maybeReassigned.Store(true)

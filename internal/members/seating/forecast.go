@@ -27,15 +27,18 @@ type Source struct {
 
 func isClientGroup(group string) bool { return group != ledger.Group && !ledger.IsDrillTopic(group) }
 
-// isAffected reports whether a group is assumed to connect through the fronts, even if no front has seen its members. The group's offsets
-// must be among those that are copied. If it is a group of consumers, it must also be possible that it reads a mirrored topic.
+// isAffected reports whether a switch is assumed to affect a group, even if no front has seen the group's members. It is true if the mirror
+// copies the group's offsets and the group may be reading a mirrored topic. For a group that doesn't consist of consumers, the first
+// condition is enough.
 func (s Source) isAffected(g groupmove.Group) bool {
 	return s.CopiesGroup(g.Name) && (!g.Consumes() || g.MayRead(s.CopiesTopic))
 }
 
-// hasOtherMembers reports whether a group on the destination has members other than the seats whose ids are in seated. The result is also
-// true if the brokers refuse to describe the group. Members that an earlier switch moved to the source are ignored, because the destination
-// may still list them.
+// hasOtherMembers reports whether a group on the destination has members other than Lockstep's seats. The parameter seated lists the seats'
+// member ids. The result is also true if the brokers refuse to describe the group.
+//
+// The destination may still list members that an earlier switch has moved to the source. These members no longer use the destination, so
+// they are ignored.
 func (s Source) hasOtherMembers(onDestination groupmove.Group, seated []string) bool {
 	localSeats := s.Notes.Seats(onDestination.Name)
 	return onDestination.Denied() || slices.ContainsFunc(onDestination.Members, func(id string) bool {
@@ -108,7 +111,10 @@ func evictionEffect(g groupmove.Group, lacksOffset bool) seats.Effect {
 type Forecast struct {
 	Moving    int // the number of groups whose members keep their partitions
 	Evictions []seats.Eviction
-	Skipping  []string // Skipping lists, in sorted order, the groups that may skip records at a failover, which evicts all members.
+	// Skipping lists, in sorted order, the groups that may skip records if the clients are moved by a failover instead of a planned switch.
+	// These groups have no committed offset for some partition. A failover makes their members join again, and auto.offset.reset then
+	// decides where they resume.
+	Skipping []string
 }
 
 // Forecast predicts what a switch would do to the groups that moves selects. It changes nothing on either cluster.
@@ -160,7 +166,8 @@ func (m *Mover) Evictions(
 			continue // The mirror doesn't select the group, or the group reads none of the mirror's topics.
 		case errors.Is(failure, seats.ErrMembersUnseen) && !m.partial:
 			if g.Kind == groupmove.Consumer || seats.Stable(g.Classic) {
-				// A classic group that is not stable is just starting, and its members will join on the other cluster instead.
+				// Only a group that is really running is reported. A classic group that no front has seen and that is still rebalancing is
+				// just starting up. Its members will simply join on the other cluster.
 				unseen = append(unseen, g.Name)
 			}
 			continue

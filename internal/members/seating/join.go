@@ -100,8 +100,9 @@ func (c *coordinatorClient) join(ctx context.Context, s *seatedGroup, member int
 	return a, err
 }
 
-// rejoinLeader completes a rebalance by sending JoinGroup for the first seat. It returns errOccupied unless that seat is then the leader,
-// and the group has the given number of members.
+// rejoinLeader completes a rebalance by sending JoinGroup for the seat that is meant to lead the group. The response must show that this
+// seat is the leader, and that the group has the given number of members. Otherwise somebody else is using the group, and rejoinLeader
+// returns errOccupied.
 func (c *coordinatorClient) rejoinLeader(ctx context.Context, s *seatedGroup, round int32, members int) error {
 	a, err := c.join(ctx, s, 0, round)
 	if err != nil {

@@ -24,9 +24,10 @@ const (
 	// heartbeatsPerSession is the number of heartbeats that a seat sends per session timeout. With this many, a client that takes the seat
 	// over has most of the session left to find its new coordinator.
 	heartbeatsPerSession = 5
-	// minClientWait is the least time for which a seat stays in its group after the switch, waiting for its client. Several libraries have
-	// sessions of only 10 s, yet must log in twice in a row while all other clients log in too. The price is that the group takes longer to
-	// notice a member that dies during the switch.
+	// minClientWait is the least time for which a seat stays in its group after the switch, waiting for its client. Some client libraries
+	// have a session timeout of only 10 s. That can be too short, because the client must first log in on two new connections, one after
+	// the other, while all other clients log in too. The price of waiting is that the group takes longer to notice a member that dies
+	// during the switch.
 	minClientWait = 30 * time.Second
 )
 
@@ -35,9 +36,11 @@ func (m *Mover) KeepAlive(ctx context.Context) {
 	m.sendHeartbeats(ctx, func(time.Duration) bool { return true })
 }
 
-// AwaitClients replaces KeepAlive once the clients have moved. It sends heartbeats for the seats that would otherwise expire within
-// minClientWait. Such a heartbeat is harmless if the client has already taken the seat over. After a rebalance, the coordinator refuses the
-// heartbeat.
+// AwaitClients keeps the seats in their groups for 30 s (minClientWait) after the switch, so that slow clients can still take them over. It
+// sends heartbeats only for the seats whose sessions would expire within that time.
+//
+// These heartbeats do no harm if a client has already taken its seat over. If the group has rebalanced since, the coordinator simply
+// refuses them.
 func (m *Mover) AwaitClients(ctx context.Context) {
 	end := time.Now().Add(minClientWait)
 	ctx, cancel := context.WithDeadline(ctx, end)
@@ -113,12 +116,12 @@ func (m *Mover) Commit(ctx context.Context, group string, offsets kadm.Offsets) 
 	})
 }
 
-// mayCommitLate reports whether an OffsetCommit with a copied offset may still be in flight, and could overwrite a moved client's commit
-// (W43). The seats must then be replaced, so that the coordinator refuses the delayed commit.
+// mayCommitLate reports whether one of Lockstep's own OffsetCommit requests may still be in flight. Lockstep copies a group's offsets to
+// the destination by committing them with a seat's member id. A delayed request could overwrite a newer commit of the client that takes the
+// seat over (W43). So if the result is true, the caller replaces the seats, and the coordinator then refuses the old member id.
 //
-// Such commits carry a seat's member id. They are sent by [Mover.Commit] and by the owners, which are the instances that mirror the
-// partitions. An owner that gets no response stores an UnconfirmedCommitNote in the ledger before it reports that its partitions have
-// caught up.
+// Both [Mover.Commit] and the instances that mirror the partitions send such requests. If an instance gets no response, it stores an
+// UnconfirmedCommitNote in the ledger. It does so before it reports that its partitions have caught up.
 func (m *Mover) mayCommitLate(ctx context.Context) bool {
 	var reading errgroup.Group
 	var now ledger.SyncedView

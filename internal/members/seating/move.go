@@ -52,8 +52,8 @@ type Mover struct {
 
 	known   seats.KnownMembers
 	partial bool // a front has seen more members than it could report
-	// owners is the assignment of partitions to instances before the first seat was created. [Mover.mayCommitLate] checks whether it has
-	// changed.
+	// owners remembers how the instances shared the work of mirroring before the first seat was created. If that has changed since, an
+	// instance may have left a delayed offset commit unreported (see [Mover.mayCommitLate]).
 	owners        map[string]string
 	lastHeartbeat map[string]time.Time // by the seat's member id; only sendHeartbeats uses the map
 
@@ -99,7 +99,8 @@ type GroupSnapshot struct {
 	to   map[string]groupmove.Group
 }
 
-// AnySeatable reports whether any of the groups that moves selects could get seats.
+// AnySeatable reports whether any group that takes part in the switch could get seats. The function moves reports whether a group takes
+// part.
 func (l *GroupSnapshot) AnySeatable(moves func(group string) bool) bool {
 	return slices.ContainsFunc(l.from, func(g groupmove.Group) bool { return seatable(g) && moves(g.Name) })
 }
@@ -129,10 +130,10 @@ func retry(ctx context.Context, try func(context.Context) error) error {
 	return ask.Retry(ctx, func() error { return try(ctx) })
 }
 
-// Prepare creates the seats while the clients are still working.
-//
-// fresh is true if Prepare has planned seats for groups that had none. Further groups may have started while those seats were created.
-// unseen is true if some group can't be planned yet, but may get seats after its members' next heartbeats.
+// Prepare creates the seats while the clients are still working. Two results tell the caller that another call is worthwhile:
+//   - fresh is true if Prepare has tried to create seats for a group that had none. That takes time, in which further groups may have
+//     started.
+//   - unseen is true if too little is known about some group to create its seats. The next heartbeats of its members may supply the rest.
 func (m *Mover) Prepare(
 	ctx context.Context,
 	l *GroupSnapshot,
@@ -152,9 +153,10 @@ func (m *Mover) Prepare(
 	return fresh, unseen, m.apply(ctx, l, plans, applyOptions{deadline: until})
 }
 
-// Finish adapts the seats to the changes in the groups since Prepare. It runs while the fronts make requests wait, after the last offsets
-// have been copied. l must also have been read while requests wait. skippedWait means that the switch has not waited for all copying to
-// complete, and makes Finish replace all seats.
+// Finish brings the seats up to date with the changes in the groups since Prepare. It runs while the switch pauses the clients, after the
+// groups' offsets have been copied for the last time. The description of the groups, l, must have been read during the same pause.
+//
+// If skippedWait is true, the switch has gone ahead before all copying was complete. Finish then replaces all seats.
 func (m *Mover) Finish(ctx context.Context, l *GroupSnapshot, moves func(group string) bool, until time.Time, skippedWait bool) error {
 	// The mirror commits copied offsets with a seat's member id. If such a commit may still be in flight, it could overwrite a later commit
 	// of the moved client. All seats are then replaced, so that the coordinator refuses the delayed commit (W43).
@@ -190,8 +192,10 @@ func (m *Mover) planAll(l *GroupSnapshot, moves func(group string) bool) (_ map[
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	plans := map[string]*seats.Plan{}
-	// Some failures are temporary, so they are forgotten and the group is planned again. The other cluster's members may have left
-	// (errOccupied), a front may have seen a heartbeat (ErrMembersUnseen), or a rebalance may have ended (ErrRebalancing and ErrRevoking).
+	// Some reasons why a group got no seats are temporary. They are forgotten, so that the group is tried again:
+	//   - errOccupied: the group had other members on the destination, which may have left.
+	//   - ErrMembersUnseen: no front had seen the group's members, which may have sent heartbeats since.
+	//   - ErrRebalancing, ErrRevoking: the group was in a rebalance, which may have ended.
 	maps.DeleteFunc(m.failed, func(_ string, err error) bool {
 		return errors.Is(err, errOccupied) || errors.Is(err, seats.ErrMembersUnseen) ||
 			errors.Is(err, seats.ErrRebalancing) || errors.Is(err, seats.ErrRevoking)
@@ -229,9 +233,11 @@ func (m *Mover) planOf(g groupmove.Group, earlier *seats.Plan) (*seats.Plan, err
 // applyOptions are the settings for one call of [Mover.apply], which creates, replaces and removes seats so that they match the groups'
 // plans.
 type applyOptions struct {
-	deadline   time.Time // a group whose seats are not ready by this time gets none
-	sealed     bool      // the last offsets have been copied, so only clients may commit as the new seats
-	replaceAll bool      // replace even the seats that still match their plan
+	deadline time.Time // a group whose seats are not ready by this time gets none
+	// sealed means that the groups' offsets have been copied for the last time. The mirror must therefore not commit offsets with the new
+	// seats' member ids. Only the clients may.
+	sealed     bool
+	replaceAll bool // replace even the seats that still match their plan
 }
 
 // apply creates or replaces seats so that each group in plans has the seats of its plan. It removes the seats of all other groups.
@@ -266,8 +272,9 @@ func (s *seatedGroup) matches(p *seats.Plan, onDestination groupmove.Group) bool
 	return seats.Stable(onDestination.Classic) && len(onDestination.Members) == len(s.ids)
 }
 
-// registerGroups stores an empty ledger note for each group in plans that this Mover has no note for yet. It deletes the notes that earlier
-// switch attempts stored for those groups.
+// registerGroups enters the groups in plans into the ledger, before their seats are created. So if this instance dies, another instance can
+// find the groups and remove the seats. Each new entry lists no seats yet, and replaces the entries that earlier switch attempts stored for
+// the group. Groups that this Mover has already entered are skipped.
 func (m *Mover) registerGroups(ctx context.Context, plans map[string]*seats.Plan) error {
 	notes := []*ledger.Note{seatnote.VacantNote.New(m.Attempt.ID(), m.Attempt)}
 	noted := m.allGroups()
@@ -286,7 +293,9 @@ func (m *Mover) registerGroups(ctx context.Context, plans map[string]*seats.Plan
 	if len(fresh) == 0 {
 		return nil
 	}
-	_ = m.to.find(ctx, fresh...) // An error doesn't matter, because this call only saves a FindCoordinator request for each group.
+	// Looking up all coordinators at once avoids a FindCoordinator request for each group. It is only an optimisation, so an error is
+	// ignored.
+	_ = m.to.find(ctx, fresh...)
 	return m.To.Writer.PutNotes(ctx, notes...)
 }
 
@@ -294,11 +303,12 @@ func (m *Mover) newGroupNote(group string) seatnote.Group {
 	return seatnote.Group{Attempt: m.Attempt, Name: group, At: time.Now().UTC()}
 }
 
-// updateSeats gives a group the seats of plan p, or removes the group's seats if p is nil. If the seats can't be created before the context
-// timely ends, the group is left without seats.
+// updateSeats gives a group the seats that p describes, or removes the group's seats if p is nil. The parameter timely carries the deadline
+// for creating the seats. If that deadline passes, the group is left without seats.
 func (m *Mover) updateSeats(ctx, timely context.Context, name string, p *seats.Plan, x applyOptions) error {
 	if x.sealed && m.Has(name) {
-		// Replacing existing seats is quick. So if the time runs out, the switch attempt fails, instead of moving the group without seats.
+		// The clients are paused, and the group already has seats. Replacing them is quick, so the deadline for creating seats doesn't
+		// apply. If ctx ends nevertheless, the whole switch attempt fails, and the group is not moved without seats.
 		timely = ctx
 	}
 	var failure error
@@ -336,7 +346,8 @@ func (m *Mover) removeSeats(ctx context.Context, name string, ids []string, fail
 		return cmp.Or(err, m.to.remove(ctx, name, ids))
 	})
 	if err != nil && !isFinalRefusal(err) {
-		// A final refusal is ignored. If Lockstep isn't authorised to remove seats, it wasn't authorised to create any.
+		// Only errors that a retry could fix are returned. A refusal such as a failed authorisation is ignored, because Lockstep could then
+		// not have created any seats either.
 		return err
 	}
 	m.mu.Lock()
@@ -350,13 +361,15 @@ func (m *Mover) removeSeats(ctx context.Context, name string, ids []string, fail
 
 var errSeatsTimedOut = errors.New("the other cluster did not take the members in time")
 
-// createWithRetries creates the seats of a plan. It retries until it succeeds, the coordinator finally refuses the seats, or the time is
-// up.
+// createWithRetries creates the seats that p describes. It retries until it succeeds, until it gets an error that a retry can't fix, or
+// until the time is up.
 func (m *Mover) createWithRetries(ctx context.Context, p *seats.Plan, x applyOptions) (s *seatedGroup, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, groupTimeout)
 	defer cancel()
 	raiseFor := raiseGenerationLimit
-	if x.sealed { // The clients are waiting, and a group that has had seats before has nearly reached the right generation.
+	if x.sealed {
+		// The clients are paused, so less time is spent on raising the group generation towards its value on the source. If the group has
+		// had seats before, its generation is nearly there anyway.
 		raiseFor /= 20
 	}
 	for pauses := backoff.New(switchover.QuickPause, switchover.RetryPause); ctx.Err() == nil; pauses.Sleep(ctx) {
@@ -374,8 +387,11 @@ func (m *Mover) createWithRetries(ctx context.Context, p *seats.Plan, x applyOpt
 	return nil, errSeatsTimedOut
 }
 
-// formerSeats returns the ids of the members that the seats of a plan will replace. Members of the consumer protocol are removed at once
-// instead, because a group that has such members accepts no classic leader.
+// formerSeats returns the member ids of the seats that a group already has on the destination. The caller removes these old seats once a
+// new seat has joined.
+//
+// Old seats that use the consumer protocol (KIP-848) are an exception: formerSeats removes them at once, and doesn't return them. The new
+// seats join with the classic protocol, and none of them could become the leader of a group that has KIP-848 members.
 func (m *Mover) formerSeats(ctx context.Context, p *seats.Plan) ([]string, error) {
 	ids, err := m.listSeats(ctx, p.Group, m.to.members)
 	if err != nil || len(ids) > 0 || p.Upgrade == nil {
@@ -385,9 +401,9 @@ func (m *Mover) formerSeats(ctx context.Context, p *seats.Plan) ([]string, error
 	return nil, cmp.Or(err, m.to.remove(ctx, p.Group, ids))
 }
 
-// listSeats returns the ids of a group's members, which should all be seats because the group has a ledger note. But this instance may have
-// been frozen for so long that clients have taken the seats over. So after listing the members, listSeats reads the ledger to its end, and
-// fails unless the switch attempt is still running.
+// listSeats returns the member ids of a group on the destination, so that the caller can remove these members. While the switch attempt is
+// running, the members should all be seats. But if this process has stalled for long, the attempt may be over, and clients may have taken
+// the seats over. So after listing the members, listSeats reads the ledger to its end, and fails unless the attempt is still running.
 func (m *Mover) listSeats(ctx context.Context, group string, list func(context.Context, string) ([]string, error)) ([]string, error) {
 	ids, err := list(ctx, group)
 	if err != nil || len(ids) == 0 {

@@ -10,7 +10,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// StoreTimeouts stores in the ledger the groups' timeouts that a front has seen, if they are longer than the stored timeouts.
+// StoreTimeouts stores consumer groups' session and rebalance timeouts in the ledger, so that a later switch can give the groups' seats
+// timeouts that are long enough. The map seen has the timeouts with which members have joined through a front, by group. A stored timeout
+// is only ever raised.
 func (c Destination) StoreTimeouts(ctx context.Context, seen map[string]seats.Timeouts) error {
 	var notes []*ledger.Note
 	for group, timeouts := range seen {
@@ -23,7 +25,8 @@ func (c Destination) StoreTimeouts(ctx context.Context, seen map[string]seats.Ti
 	return c.Writer.PutNotes(ctx, notes...)
 }
 
-// SweepTimeouts removes the stored timeouts of the groups that have no members.
+// SweepTimeouts deletes from the ledger the session and rebalance timeouts of the groups that have no members. These timeouts were stored
+// for creating seats, and an empty group needs no seats.
 func (c Destination) SweepTimeouts(ctx context.Context) error {
 	var names []string
 	for _, n := range seatnote.TimeoutsNote.All(c.Notes.View) {

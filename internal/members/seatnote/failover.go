@@ -23,7 +23,8 @@ func (b Reader) FailedOver(mirror string) (at time.Time, ok bool) {
 	if b.View == nil {
 		return at, false
 	}
-	f, _ := FailoverNote.Shared(b.View, mirror) // If the note is unreadable, members get the coordinator's responses unchanged.
+	// An unreadable ledger entry counts as no failover. Fronts then don't replace the coordinator's errors for the evicted members.
+	f, _ := FailoverNote.Shared(b.View, mirror)
 	if f == nil || !b.View.ClientLocation(mirror).OnThisCluster {
 		return at, false
 	}

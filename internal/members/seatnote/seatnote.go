@@ -18,12 +18,16 @@ import (
 var (
 	// GroupNote holds the seats of one group, until none of them is a member any more. The note's key contains a hash of the group's name.
 	GroupNote = ledger.Declare[Group]("seats.*", ledger.PerTask, "9952a59d").Loose()
-	// VacantNote holds a switch attempt whose seats no client has taken over.
+	// VacantNote holds a switch attempt whose seats no client has taken over. The attempt is identified by its mirror and its number. If
+	// the attempt is given up, any instance can find it by this ledger entry, and remove its seats.
 	VacantNote = ledger.Declare[Attempt]("seats-vacant", ledger.PerTask, "9952a59d")
-	// UnconfirmedCommitNote holds a switch attempt in which the commit of a copied offset got no response. The commit carried a seat's
-	// member id.
+	// UnconfirmedCommitNote holds a switch attempt in which the commit of a copied offset got no response. The mirror sent that commit with
+	// a seat's member id, so the commit could still arrive and overwrite an offset of the client that takes the seat over. A switch that
+	// finds this ledger entry therefore replaces its seats (W43).
 	UnconfirmedCommitNote = ledger.Declare[Attempt]("seats-doubt", ledger.PerTask, "9952a59d")
-	// SkippingNote holds the source's running groups that own a partition without a committed offset.
+	// SkippingNote holds the source's running groups that own a partition without a committed offset. Such a group may skip records after a
+	// failover, because auto.offset.reset decides where it resumes. The list is stored in advance, so that `switch --lost` can warn of
+	// these groups without querying the source.
 	SkippingNote = ledger.Declare[[]string]("groups-skipping", ledger.PerMirror, "9952a59d")
 )
 
@@ -34,8 +38,8 @@ type Attempt struct {
 	Number int64  `json:"attempt"`
 }
 
-// ID returns the id under which all ledger notes of the attempt are stored. Because of the common id, the notes share a ledger partition,
-// and are read in the order in which they were written.
+// ID returns the id under which the ledger stores all entries about this switch attempt's seats. Entries with the same id are in the same
+// ledger partition, so they are read in the order in which they were written.
 func (a Attempt) ID() string { return a.Mirror + "/" + strconv.FormatInt(a.Number, 10) }
 
 // Group is the ledger note that lists the seats created for one consumer group. The note is first stored empty, before any seat joins the
@@ -45,8 +49,8 @@ type Group struct {
 	Name string    `json:"group"`
 	At   time.Time `json:"at"`
 	seats.Mapping
-	// Sealed means that the seats were created after the last offsets had been copied. Only the seats' clients may then commit, and the
-	// mirror may not.
+	// Sealed means that the seats were created after the switch had copied the group's offsets for the last time. The mirror must not
+	// commit offsets with these seats' member ids, because a delayed commit could overwrite a client's own commit (W43).
 	Sealed bool `json:"sealed,omitempty"`
 }
 
@@ -69,8 +73,8 @@ type Reader struct{ View *ledger.View }
 // HasGroups reports whether the ledger has a note about any group's seats.
 func (b Reader) HasGroups() bool { return b.View != nil && GroupNote.Any(b.View) }
 
-// Group returns the newest ledger note about a group's seats, or nil. Each switch attempt removes the notes of earlier attempts, so a group
-// has two notes only after a delayed write.
+// Group returns the ledger entry that lists a group's seats, or nil. A group normally has only one such entry, because each switch attempt
+// deletes those of earlier attempts. But an earlier attempt's write may reach the ledger late. Group then returns the newest entry.
 func (b Reader) Group(name string) (newest *Group) {
 	if !b.HasGroups() {
 		return nil
@@ -78,7 +82,8 @@ func (b Reader) Group(name string) (newest *Group) {
 	subject := GroupSubject(name)
 	for _, n := range subject.All(b.View) {
 		switch g, _ := subject.Shared(b.View, n.ID); {
-		// An unreadable note is skipped. The coordinator then refuses the members, and they join again.
+		// An unreadable entry is skipped. Without it, the proxy can't replace the consumers' old member ids with their seats' ids. The
+		// coordinator then refuses these consumers, and they join again.
 		case g == nil:
 		case newest == nil, g.Mirror == newest.Mirror && g.Number > newest.Number, g.Mirror != newest.Mirror && g.At.After(newest.At):
 			newest = g
@@ -106,12 +111,12 @@ func (b Reader) HasVacantSeats(a Attempt) bool {
 	return VacantNote.Find(b.View, a.ID()) != nil && !b.View.ClientLocation(a.Mirror).OnThisCluster
 }
 
-// Committer returns the seat whose member id the mirror may now use to commit a group's copied offsets. It also returns the switch attempt
-// that created the seat. A seat is needed because brokers refuse a commit without a member id while the group has members. awaited means
-// that the switch waits for this commit's response.
+// Committer returns the seat whose member id the mirror may use now to commit a group's copied offsets. It also returns the switch attempt
+// that created the seat. The mirror needs a seat because brokers refuse a commit without a member id while the group has members.
 //
-// The client will later commit with the same member id. So the coordinator can't refuse a delayed commit that overwrites the client's
-// offset (W43). Once the switch is FENCED, the clients may move before this instance learns of the move from the ledger.
+// The client that takes the seat over commits with the same member id, so a delayed commit of the mirror could overwrite the client's
+// offset (W43). Once the switch is FENCED, the clients may move at any time, even before this instance learns of it. So in that state, ok
+// is true only if the switch waits for the response to the mirror's commit. The parameter awaited says whether it does.
 func (b Reader) Committer(group string, awaited bool) (seat seats.Name, of Attempt, ok bool) {
 	g := b.Group(group)
 	if g == nil || g.Sealed || len(g.Seats) == 0 {

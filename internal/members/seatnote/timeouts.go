@@ -5,7 +5,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// TimeoutsNote holds a group's unusually long timeouts, until the group has no members. The note's id is a hash of the group's name.
+// TimeoutsNote holds a group's unusually long timeouts, until the group has no members. These are session and rebalance timeouts above the
+// clients' defaults, which a switch must also give to the group's seats. The ledger entry's id is a hash of the group's name.
 var TimeoutsNote = ledger.Declare[GroupTimeouts]("group-timeouts", ledger.PerTask, "b7fabf3c").Loose()
 
 // GroupTimeouts is the ledger note with the longest session and rebalance timeouts of a consumer group's members. It lets a switch give the
@@ -21,6 +22,7 @@ func (g GroupTimeouts) Note() *ledger.Note { return TimeoutsNote.New(digest(g.Na
 
 // Timeouts returns a group's stored timeouts, or zero if none are stored.
 func (b Reader) Timeouts(group string) seats.Timeouts {
-	g, _ := TimeoutsNote.Value(b.View, digest(group)) // an unreadable note is replaced at the next JoinGroup
+	// The error is ignored, because Lockstep overwrites an unreadable entry when a member next joins with long timeouts.
+	g, _ := TimeoutsNote.Value(b.View, digest(group))
 	return g.Timeouts
 }

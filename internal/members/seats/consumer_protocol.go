@@ -25,7 +25,8 @@ type describedMember = kmsg.ConsumerGroupDescribeResponseGroupMember
 // These are the member epochs with which a heartbeat joins a group, leaves it, and leaves it temporarily because a static member restarts.
 const joinEpoch, leaveEpoch, staticLeaveEpoch = 0, -1, -2
 
-// preUpgradeProtocol is the protocol name that seats list while they are still classic members. Any name would work.
+// preUpgradeProtocol is the assignor name in the JoinGroup requests of seats that are created for KIP-848 consumers. Such seats first join
+// with the classic protocol, and change to KIP-848 later. Any name would work.
 const preUpgradeProtocol = "range"
 
 // Upgrade holds the data for converting a group's seats from classic members to members of the consumer protocol (KIP-848). It is part of a
@@ -40,11 +41,13 @@ type Upgrade struct {
 // upgradeMember is the state of one member of a consumer protocol (KIP-848) group on the source: its subscription, rack, epoch and
 // partitions. It is used to upgrade the member's seat to that protocol, and to check that the seat has kept the partitions.
 type upgradeMember struct {
-	topics      []string
-	rack        *string
-	epoch       int32 // the member epoch at the old coordinator
-	owned       partitionSet
-	expectsMore bool // the member may get more partitions without a change of its epoch
+	topics []string
+	rack   *string
+	epoch  int32 // the member epoch at the old coordinator
+	owned  partitionSet
+	// expectsMore means that the member doesn't have all partitions of its target assignment yet. It can receive the rest without a change
+	// of its epoch.
+	expectsMore bool
 }
 
 // partitionSet is a set of topic partitions, used to compare and encode the assignments of group members.
@@ -100,10 +103,12 @@ func NoSeatsReason(g ConsumerGroup) string {
 	return ""
 }
 
-// ErrRevoking means that a group's seats can't be planned until its members have sent their next heartbeats.
+// ErrRevoking means that a group can't get seats yet, because it is in the middle of a rebalance. Some member may still be reading
+// partitions that it has been told to revoke, and ConsumerGroupDescribe doesn't show which. The members' next heartbeats will settle that.
 var ErrRevoking = errors.New("it is rebalancing, and it is not known who still reads some of its partitions")
 
-// NewConsumerPlan is like [NewPlan], for a group of the consumer protocol. [NoSeatsReason] must return "" for the group.
+// NewConsumerPlan works out which seats to create for a group that uses the consumer protocol (KIP-848). [NoSeatsReason] must return "" for
+// the group. [NewPlan] does the same for a classic group, and explains the parameters.
 func NewConsumerPlan(g ConsumerGroup, known KnownMembers, stored Timeouts, localSeats *Mapping, earlier *Plan) (*Plan, error) {
 	if !slices.ContainsFunc(g.Members, func(m describedMember) bool {
 		_, seen := known[memberKey{g.Group, m.MemberID}]
@@ -126,7 +131,9 @@ func NewConsumerPlan(g ConsumerGroup, known KnownMembers, stored Timeouts, local
 			if terms.Protocols == nil {
 				terms = seat.Terms
 			}
-			// The client may not have received its whole assignment since the previous switch.
+			// This member is itself a seat from the previous switch, and its client may have been left with different partitions. If the
+			// member's epoch is unchanged, the client may still not have received the seat's assignment. The group then counts as not
+			// stable.
 			u.stable = u.stable && (!localSeats.AssignmentMayDiffer || m.MemberEpoch != localSeats.Generation)
 		}
 		u.members = append(u.members, upgradeMember{
@@ -144,8 +151,8 @@ func NewConsumerPlan(g ConsumerGroup, known KnownMembers, stored Timeouts, local
 	return p, nil
 }
 
-// consumerNames returns the member ids and epochs that the proxy must translate to a member's seat. It also returns the highest epoch that
-// the member's client may have.
+// consumerNames returns the pairs of member id and epoch by which a consumer may identify itself after the switch. The proxy will replace
+// each pair with the id and epoch of the consumer's seat. The result shown is the highest epoch that the consumer can have received.
 func consumerNames(m describedMember, localSeats *Mapping) (names []Name, shown int32) {
 	names = []Name{{m.MemberID, max(m.MemberEpoch, 1)}}
 	seat := localSeats.Seat(m.MemberID)
@@ -155,17 +162,19 @@ func consumerNames(m describedMember, localSeats *Mapping) (names []Name, shown 
 	client := seat.Names[len(seat.Names)-1]
 	shown = localSeats.EpochBase + names[0].Generation
 	if m.MemberEpoch != localSeats.Generation {
-		// If the epochs are equal, the client may not have sent a heartbeat since the previous switch, and may still use its old epoch.
+		// The member's epoch has risen since the previous switch, so the client has been sent a new epoch. Otherwise the client may have
+		// sent no heartbeat since that switch, and its epoch from before that switch is kept.
 		client.Generation = shown
 	}
 	return append(names, client), shown
 }
 
-// ownedPartitions returns the partitions that each member may still be reading.
+// ownedPartitions returns the partitions that each member may still be reading. The parameter earlier is the plan that was made from an
+// earlier description of the group, or nil.
 //
-// Before Kafka 4.3, ConsumerGroupDescribe omits the partitions that a member has been told to revoke (W45). Such a member's epoch is behind
-// the group's epoch. It has not changed since the member last had those partitions. So if the earlier plan has the member with the same
-// epoch, the omitted partitions are taken from that plan.
+// Before Kafka 4.3, ConsumerGroupDescribe omits the partitions that a member has been told to revoke (W45). Such a member is behind the
+// group's epoch, because its own epoch stays unchanged until it has revoked them. So if the earlier plan has the member with the same
+// member epoch, the omitted partitions are taken from that plan.
 func ownedPartitions(g ConsumerGroup, earlier *Plan) (owned []partitionSet, _ error) {
 	assigned := partitionSet{}
 	wanted := partitionSet{}
@@ -218,8 +227,9 @@ func (p *Plan) joinHeartbeat(id string, topics []string) *kmsg.ConsumerGroupHear
 	}
 }
 
-// VerifyUpgrade checks the seats after an upgrade in which the coordinator may have reassigned partitions, and returns their mapping. ok is
-// false unless every seat has the group's epoch, and all the partitions that its client may be reading.
+// VerifyUpgrade checks that a group's seats have kept their partitions when they changed from the classic protocol to the consumer protocol
+// (KIP-848). The coordinator may have run its assignor at that change. ok is true if every seat has the group's epoch, and has all the
+// partitions that its client may be reading. The result c says which seat belongs to which client.
 func (p *Plan) VerifyUpgrade(ids []string, g ConsumerGroup) (c Mapping, ok bool) {
 	c = p.Mapping(ids, g.Epoch)
 	for _, m := range g.Members {
@@ -242,13 +252,14 @@ func (u *Upgrade) Topics() (all []string) {
 	return slices.Compact(all)
 }
 
-// FinalHeartbeats returns the heartbeats to send, in order, after the seats have been upgraded to the consumer protocol. size returns a
-// topic's number of partitions on the new cluster.
+// FinalHeartbeats returns the last heartbeats that prepare the seats of a KIP-848 group for their clients. The caller sends them in order,
+// after the seats have changed from the classic protocol to KIP-848. ids holds the seats' member ids, and size returns a topic's number of
+// partitions on the new cluster.
 //
-// If a static member has left temporarily for a restart, its seat leaves in the same way.
-//
-// The old coordinator may have been rebalancing, or may not yet have noticed new partitions. But the new coordinator treats the seats'
-// assignment as final. So in those cases, an extra member joins and leaves to cause a rebalance.
+// The heartbeats have two purposes:
+//   - If a static member has left the group temporarily for a restart, its seat leaves temporarily too.
+//   - If the old coordinator was rebalancing, or had not yet noticed new partitions, an extra member joins and leaves to cause a rebalance.
+//     Without that, the new coordinator would treat the seats' assignment as final.
 func (p *Plan) FinalHeartbeats(ids []string, size func(topic string) int) (all []*kmsg.ConsumerGroupHeartbeatRequest) {
 	owned := map[string]int{}
 	for i, m := range p.Upgrade.members {

@@ -7,15 +7,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// A member of the consumer protocol keeps its member id for as long as it runs, so the responses to its heartbeats are translated too.
+// With the consumer protocol (KIP-848), a client never changes its member id, and so never learns the id of its seat. The proxy therefore
+// replaces the seat's id with the client's id in each heartbeat response.
 //
-// Heartbeats omit the fields that have not changed. But if the group was rebalancing at the switch, a seat may have a partition that its
-// client has just given up, and nobody would read that partition (W45). So the new coordinator must first get a full heartbeat, to which it
-// responds with the whole assignment.
+// If a group was rebalancing at the switch, a seat may have a partition that its client has just given up. Nobody would read that partition
+// (W45), so the client must be sent its whole assignment. The coordinator sends the whole assignment only in response to a full heartbeat,
+// and clients usually omit the fields that have not changed.
 //
-// To force a full heartbeat, the proxy forwards a partial heartbeat with an epoch that the coordinator refuses. The client gets
-// NOT_COORDINATOR, and then sends a full heartbeat. This is not done for groups that were stable, because franz-go aborts a transaction
-// after that error.
+// To force a full heartbeat, the proxy forwards the partial heartbeat with an epoch that the coordinator refuses. The client gets
+// NOT_COORDINATOR, and then sends a full heartbeat. The proxy avoids this for groups that were not rebalancing at the switch, because
+// franz-go aborts a transaction after that error.
 
 // readHeartbeat reads the fields of a ConsumerGroupHeartbeat request that follow the member epoch.
 func (q *Request) readHeartbeat(r *reader) {

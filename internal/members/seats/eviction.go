@@ -14,7 +14,8 @@ import (
 // determines the message that the operator gets, and whether the switch is refused.
 type Effect uint8
 
-// These are the effects of an eviction, the most serious first.
+// These are the possible effects on a consumer group when a switch makes its members lose their partitions and join again. The most serious
+// effect comes first.
 const (
 	// Skips applies to a group that owns a partition without a committed offset. auto.offset.reset then decides where the group resumes, so
 	// it may skip records.
@@ -51,12 +52,13 @@ type Eviction struct {
 	Effect Effect
 }
 
-// ReasonAlwaysRejoins is the eviction reason for a group whose members join again although they have seats. Any change of coordinator has
-// the same effect on these members, so this reason never blocks a switch.
+// ReasonAlwaysRejoins tells the operator why a group's members will join again after a switch, although they have seats. Their client
+// library joins again whenever its coordinator changes, even within one cluster. So this reason never blocks a switch.
 const ReasonAlwaysRejoins = "their library takes a new coordinator for a rebalance"
 
-// ReasonDenied is the eviction reason for a group that Lockstep isn't authorised to describe. This reason never blocks a switch, because
-// such a group usually belongs to an application that the mirror excludes.
+// ReasonDenied tells the operator why a group's members will have to join again after a switch. The brokers refuse to describe the group,
+// for example because Lockstep may not describe a topic that the group reads. This reason never blocks a switch, because such a group
+// usually belongs to an application that the mirror excludes.
 const ReasonDenied = "they read a topic that Lockstep's user may not describe"
 
 // AlwaysRejoins reports whether a group's client library joins again whenever its coordinator changes. It recognises kafkajs by its
@@ -78,11 +80,13 @@ func IsStreamsGroup(g ClassicGroup) bool {
 	})
 }
 
-// SkipRemedy is the advice to the operator on how to keep a group from skipping records.
+// SkipRemedy is the advice to the operator about groups that have no committed offset for some partition. Such a group may skip records if
+// a switch makes its members join again.
 const SkipRemedy = "let them commit an offset for each of their partitions"
 
-// EvictionProblems turns evictions into problems for the operator. Groups with the same effect and reason share one problem. The problems
-// that block a switch come first.
+// EvictionProblems returns the messages for the operator about the consumer groups whose members will have to join again after a switch.
+// One message covers all groups that must join again for the same reason and with the same consequence. The problems that block the switch
+// come first.
 func EvictionProblems(all []Eviction) []problem.Problem {
 	var blocking, warnings []problem.Problem
 	var groups [Rejoins + 1]map[string][]string

@@ -22,21 +22,24 @@ import (
 // ConnState is what a front remembers about one client connection while it guides an evicted group member through a rebalance, as after a
 // failover. The zero value is the state of a new connection.
 type ConnState struct {
-	// refusedGroup is the group whose coordinator has refused an evicted member on this connection, and has accepted no member on it since.
+	// refusedGroup is the name of a group whose coordinator has refused this connection's client as an unknown member. It is cleared when
+	// the coordinator accepts the client into that group again.
 	refusedGroup string
 	// revoking means that the evicted member has been sent an empty assignment in a heartbeat response.
 	revoking bool
 }
 
-// MarkAccepted resets the state when the coordinator accepts a member, on this connection, into the group that it had refused.
+// MarkAccepted is called when a coordinator has accepted this connection's client as a group member. If the client was earlier refused as a
+// member of the same group, the connection now forgets that refusal.
 func (c *ConnState) MarkAccepted(s *AcceptedMember) {
 	if s.Group == c.refusedGroup {
 		*c = ConnState{}
 	}
 }
 
-// EvictedRequest is a request from a group member that the new cluster's coordinator has not accepted since a failover. The front keeps it
-// until the response arrives, in order to replace errors that would terminate the application.
+// EvictedRequest is a request from a consumer that a failover has evicted from its group. A consumer counts as evicted until the new
+// cluster's coordinator has accepted it as a member. The front keeps the request until the response arrives, in order to replace errors
+// that would terminate the application.
 type EvictedRequest struct {
 	q          *Request
 	library    Library
@@ -49,8 +52,9 @@ type EvictedRequest struct {
 // SeatID returns the member id that is sent to the coordinator. [Request.Translate] must have been called.
 func (q *Request) SeatID() string { return q.seat.ID }
 
-// Evict applies the rules for evicted members to a request. [Request.Translate] must have been called with the same body. changed is the
-// body to send to the coordinator instead, or nil. ok is false if no rule applies.
+// Evict handles a request from a consumer that a failover has evicted from its group. It prepares e, with which the front later replaces
+// the coordinator's errors in the response. changed is the body to send to the coordinator instead of the original, or nil. ok is false if
+// the request needs no such handling. [Request.Translate] must have been called with the same body.
 func (q *Request) Evict(library Library, c *ConnState, body []byte) (e EvictedRequest, changed []byte, ok bool) {
 	e = EvictedRequest{q: q, library: library, connection: c}
 	// A coordinator stores any commit without a generation while the group has no members, because admin tools commit in that way. So an
@@ -74,8 +78,8 @@ func (q *Request) Evict(library Library, c *ConnState, body []byte) (e EvictedRe
 	case protocol.KeySyncGroup:
 		e.replacement = e.syncResponse(body)
 	case protocol.KeyOffsetFetch:
-		// After aborting a transaction, an application fetches its offsets, and joins again only once it has them. So the OffsetFetch must
-		// succeed, and is sent without the member id.
+		// The coordinator would refuse an OffsetFetch with the evicted member's id, so the id is removed. The request must succeed, because
+		// an application that has aborted a transaction fetches its offsets before it joins the group again.
 		changed = q.withoutMember(body)
 	}
 	return e, changed, true
@@ -100,8 +104,9 @@ func (e EvictedRequest) lostItsGeneration() bool {
 	return e.q.Client.ID != "" && (e.library == Java || e.library == Streams)
 }
 
-// revokedID is the member id that a front gives an evicted classic member, in the made-up rebalance that revokes the member's partitions.
-// No coordinator has a member with this id. So any front can see from the id that the member has reached that rebalance.
+// revokedID is a member id that no coordinator knows. After a failover, a front makes a member of a classic group give up its partitions by
+// faking a rebalance, in which the member gets this id and an empty assignment. So when a request carries this id, any front knows that the
+// member has reached the faked rebalance.
 const revokedID = madeUpPrefix + "evicted"
 
 func (e EvictedRequest) joinResponse(body []byte) kmsg.Response {
@@ -115,7 +120,8 @@ func (e EvictedRequest) joinResponse(body []byte) kmsg.Response {
 	}
 	a := kmsg.NewPtrJoinGroupResponse()
 	a.Version = join.Version
-	// If such a member merely joined with a new id, it would keep its old positions in any partitions that were assigned to it again.
+	// Cooperative consumers and kafka-python keep their positions while they join. If they merely joined with a new id, they would resume
+	// at their old positions in any partitions that they got again. So they first get a faked rebalance that revokes all partitions.
 	keepsPositions := e.library == KafkaPython || ownsPartitions(join)
 	if keepsPositions && join.MemberID != revokedID {
 		a.Generation = 1
@@ -125,8 +131,9 @@ func (e EvictedRequest) joinResponse(body []byte) kmsg.Response {
 		a.MemberID = revokedID
 		return a
 	}
-	// After UNKNOWN_MEMBER_ID, Java would fail each commit until its next poll. MEMBER_ID_REQUIRED without an id avoids that, and also
-	// makes Java join as a new member.
+	// The client must now join as a new member. The coordinator's UNKNOWN_MEMBER_ID would achieve that, but the Java client would then fail
+	// each commit until its next poll. So the Java client gets MEMBER_ID_REQUIRED with an empty member id, which makes it join without
+	// failing commits.
 	const knowsMemberIDRequired = 4
 	if e.library == Java && join.Version >= knowsMemberIDRequired {
 		a.ErrorCode = kerr.MemberIDRequired.Code
@@ -161,8 +168,9 @@ func (e EvictedRequest) syncResponse(body []byte) kmsg.Response {
 	}
 }
 
-// RewriteResponse returns the response body that the client gets. body is the result of [Request.TranslateResponse]. dropped reports that
-// the response acknowledges a commit that was not stored.
+// RewriteResponse replaces the coordinator's "unknown member" errors, which could terminate the application of a consumer that a failover
+// has evicted. It takes the result of [Request.TranslateResponse], and returns the response body that the client gets. A refused commit may
+// be turned into a success, although no offset was stored. The result dropped is then true.
 func (e EvictedRequest) RewriteResponse(body []byte) (_ []byte, dropped bool) {
 	if e.q.key == protocol.KeyOffsetCommit {
 		return e.commitResponse(body)
@@ -175,7 +183,8 @@ func (e EvictedRequest) RewriteResponse(body []byte) (_ []byte, dropped bool) {
 	case !e.library.getsRebalance():
 		return body, false
 	case e.q.key == protocol.KeyHeartbeat:
-		// After UNKNOWN_MEMBER_ID, the library would fail each commit without sending it.
+		// The client gets REBALANCE_IN_PROGRESS instead of the coordinator's error. After UNKNOWN_MEMBER_ID, its Kafka library would fail
+		// each commit without sending it.
 		return (&kmsg.HeartbeatResponse{Version: e.q.version, ErrorCode: kerr.RebalanceInProgress.Code}).AppendTo(nil), false
 	case e.q.key == protocol.KeyConsumerGroupHeartbeat:
 		return e.heartbeatResponse(body), false
@@ -218,8 +227,9 @@ func isUnknownMember(code int16) bool {
 	return false
 }
 
-// heartbeatAction is the kind of response that a front gives an evicted member after the coordinator has refused its heartbeat. The choice
-// makes the member give up its partitions before it sees the error. It applies to the consumer and streams protocols.
+// heartbeatAction says how a front responds to a heartbeat that the coordinator has refused because it doesn't know the member, as after a
+// failover. The front first makes the member give up its partitions, and only then passes the coordinator's error on. This applies to the
+// consumer and streams protocols.
 type heartbeatAction uint8
 
 const (
@@ -231,24 +241,28 @@ const (
 // revokingHeartbeatMillis is the heartbeat interval that a member is given while it gives up its partitions.
 const revokingHeartbeatMillis = 1000
 
-// nextAction decides how to respond to a refused heartbeat. owned is the length of the heartbeat's list of owned topics or tasks, or -1 if
-// the heartbeat omits the list.
+// nextAction decides how the front responds to a heartbeat that the coordinator has refused because it doesn't know the member. owned is
+// the length of the heartbeat's list of owned topics, or of owned tasks for Kafka Streams. It is -1 if the heartbeat omits the list.
 func (c *ConnState) nextAction(owned int) heartbeatAction {
 	switch {
 	case owned == 0:
 		c.revoking = false
 		return refuse
 	case owned < 0 && !c.revoking:
-		// The member must first send the list of what it owns, because a member that owns nothing would never confirm an empty assignment.
+		// The front revokes partitions by sending an empty assignment, and then waits for the member to confirm it. A member that owns
+		// nothing would never confirm. So the front first needs a full heartbeat, which lists what the member owns.
 		return requestFullHeartbeat
 	}
 	c.revoking = true
 	return revoke
 }
 
-// heartbeatResponse returns the response to a refused ConsumerGroupHeartbeat. The member gets the coordinator's error only once it owns no
-// partitions. Otherwise Java would join again in the background, and the application could commit its old position with the new epoch, even
-// in a transaction. Revoking the partitions first prevents that, because Java gives partitions up only during a poll.
+// heartbeatResponse returns the response to a ConsumerGroupHeartbeat from a member that the coordinator doesn't know after a failover. The
+// front first revokes the member's partitions, and passes the coordinator's error on only when the member owns none.
+//
+// If the Java client got the error at once, it would join again in the background. The application could then commit its position from
+// before the failover with the new member epoch, even in a transaction. Revoking prevents that, because the Java client gives partitions up
+// only during a poll.
 func (e EvictedRequest) heartbeatResponse(refusal []byte) []byte {
 	q := e.q
 	if q.Client.Generation <= joinEpoch {
@@ -271,8 +285,9 @@ func (e EvictedRequest) heartbeatResponse(refusal []byte) []byte {
 	return a.AppendTo(nil)
 }
 
-// commitResponse turns the coordinator's refusal of an evicted member's commit into an acknowledgement. The commit is lost, just like the
-// last commits on the lost cluster.
+// commitResponse handles the response to an OffsetCommit from a member that the new coordinator doesn't know after a failover. For most
+// client libraries, it turns the refusal into a success, because the error would terminate many applications. The offsets are not stored.
+// They are lost, just like the last commits on the cluster that has failed.
 func (e EvictedRequest) commitResponse(body []byte) (_ []byte, dropped bool) {
 	a := kmsg.NewPtrOffsetCommitResponse()
 	if protocol.DecodeBody(e.q.version, body, a) != nil {

@@ -6,23 +6,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Library identifies a client's Kafka library. It determines how a front treats the client's group member after a failover has evicted the
-// member.
+// Library identifies a client's Kafka library. A failover evicts all consumers from their groups, and the library determines whether the
+// front replaces the coordinator's errors for a consumer.
 //
-// For some libraries, the front replaces the coordinator's errors. TestAFailoverIsNoWorseThanAnOutage must first have shown that the
+// Before you turn the replacement on for another library, run TestAFailoverIsNoWorseThanAnOutage with it. The test must show that the
 // library's applications need the replacement, and lose no output because of it.
 type Library uint8
 
 // These are the client libraries that a front distinguishes.
 const (
 	Other Library = iota
-	// Streams must get the error of a failed commit, because Kafka Streams deletes a repartition topic's records once it has committed
-	// their offsets.
+	// Streams is Kafka Streams. After a failover, the front reports the refused commits of most libraries as successful, but never those of
+	// Kafka Streams. Kafka Streams would delete a repartition topic's records if it believed that their offsets were committed.
 	Streams
 	Java
 	Librdkafka
 	FranzGo
-	// KafkaPython keeps its positions while it joins, even with an eager assignor.
+	// KafkaPython keeps its positions while it joins, even with an eager assignor. So after a failover, the front must revoke its
+	// partitions before it joins again.
 	KafkaPython
 	// Unnamed covers aiokafka, kafka-go and kafkajs, which send no software name in ApiVersions. They join again by themselves after any
 	// refusal.
@@ -57,8 +58,11 @@ func LibraryOf(software string, request protocol.RequestHeader, streams bool) Li
 	return Other
 }
 
-// dropsCommits reports whether an evicted member's commits are acknowledged although they are not stored.
+// dropsCommits reports whether the front tells clients of this library that a commit has succeeded, when the coordinator has refused it
+// because of a failover. The error would terminate many applications. Only Kafka Streams, which would lose data through a false success,
+// and untested libraries get the error.
 func (l Library) dropsCommits() bool { return l != Other && l != Streams }
 
-// getsRebalance reports whether the front makes an eviction look like a rebalance for this library.
+// getsRebalance reports whether the front fakes a rebalance for consumers with this client library, after a failover has evicted them from
+// their groups. The faked rebalance replaces coordinator errors that could terminate the application.
 func (l Library) getsRebalance() bool { return l.dropsCommits() && l != Unnamed }

@@ -7,9 +7,11 @@ import (
 	"time"
 )
 
-// AcceptedMember is what a front learns about a group member when the coordinator accepts one of its requests, such as its member id, group
-// generation and timeouts. A switch needs these details to create the member's seat. The id and generation are the coordinator's, not the
-// client's.
+// AcceptedMember holds a group member's id, group generation, timeouts and other details that a switch needs to create the member's seat. A
+// front learns them when the coordinator accepts a request from the member.
+//
+// The id and generation are those that the coordinator knows. A client that has taken over a seat may still send older values, which the
+// proxy translates.
 type AcceptedMember struct {
 	Group string `json:"group"`
 	Name
@@ -29,7 +31,9 @@ func (s AcceptedMember) merge(o AcceptedMember) AcceptedMember {
 		s.Terms = o.Terms
 		s.Leader = o.Leader
 	}
-	if o.As == "" { // a client that has learnt its seat's member id keeps using that id
+	if o.As == "" {
+		// In o, the client already sent its seat's member id, so no translation was needed. A client never goes back to its id from before
+		// the switch, so that old id is forgotten.
 		s.As = ""
 	}
 	s.Generation = max(s.Generation, o.Generation)
@@ -72,8 +76,8 @@ const (
 // switch needs to create seats, and that DescribeGroups omits. The zero value is an empty table. It is safe for concurrent use.
 type MemberTable = Roll
 
-// Roll is a proxy's table of the group members whose requests a cluster has accepted. Code calls it [MemberTable].
-// The type keeps this name because a released signature of package proxy has it.
+// Roll is another name for [MemberTable], a proxy's table of the group members that a cluster has accepted. A switch creates seats from
+// this table. The name Roll exists only because the released API of package proxy uses it.
 type Roll struct {
 	mu         sync.Mutex
 	members    map[memberKey]*memberEntry

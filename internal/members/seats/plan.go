@@ -26,8 +26,9 @@ type Plan struct {
 	Generation  int32  // the group has reached at least this generation on the source
 	Members     []Member
 	Leaderless  bool // the group's leader is unknown, so the first of Members may not be the leader
-	// Rebalancing means that the group is rebalancing on the source. The last of Members is then an extra seat without a client. When that
-	// seat leaves, the rebalance continues at the new coordinator.
+	// Rebalancing means that the group is rebalancing on the source, so the new coordinator must rebalance it too. For that purpose, the
+	// last of Members is an extra seat without a client. The switch removes this seat just before the clients move, which starts the
+	// rebalance.
 	Rebalancing bool
 	Upgrade     *Upgrade // nil for a classic group
 }
@@ -50,16 +51,16 @@ var (
 
 // madeUpPrefix begins the names that Lockstep makes up.
 //
-// One such name is that of an extra protocol, which each seat lists last in its JoinGroup. The client doesn't list that protocol, and a
-// coordinator rebalances when a member's list of protocols changes. So a client's JoinGroup always starts a new group generation, whether
-// or not its seat is the leader.
+// One such name is that of an extra protocol, which each seat lists last in its JoinGroup. Its purpose is to make the group rebalance when
+// the seat's client sends JoinGroup. A coordinator doesn't always rebalance when a known member joins again, but it does if the member's
+// list of protocols has changed. The client's list differs from the seat's, because it lacks the extra protocol.
 const madeUpPrefix = "lockstep-"
 
 // NewPlan plans a seat for each member of a classic group, even for a member that may be dead. Kafka behaves likewise: a newly elected
 // coordinator gives a dead member another session.
 //
-// localSeats holds the seats that an earlier switch created for the group on its present cluster. earlier is the group's previous plan.
-// Both may be nil.
+// If an earlier switch has moved the group to the cluster that it is now leaving, localSeats holds the seats that this earlier switch
+// created. The parameter earlier is the group's previous plan. Both may be nil.
 func NewPlan(g ClassicGroup, known KnownMembers, stored Timeouts, localSeats *Mapping, earlier *Plan) (*Plan, error) {
 	p := &Plan{Group: g.Group, Type: g.ProtocolType, Protocol: g.Protocol, Rebalancing: !Stable(g)}
 	members := slices.SortedFunc(slices.Values(g.Members), func(a, b kmsg.DescribeGroupsResponseGroupMember) int {
@@ -74,7 +75,8 @@ func NewPlan(g ClassicGroup, known KnownMembers, stored Timeouts, localSeats *Ma
 		p.Generation = max(p.Generation, s.Generation)
 		leaders[s.Leader] = max(leaders[s.Leader], s.Generation)
 		if localSeats.Seat(m.MemberID) != nil {
-			// The member is a seat from the previous switch, and its client may not have sent a request since.
+			// The member is a seat from the previous switch. If its client has sent no request since, no front knows the group generation.
+			// But the group has reached at least the generation in which that seat was created.
 			p.Generation = max(p.Generation, localSeats.Generation)
 		}
 	}
@@ -123,8 +125,9 @@ func (p *Plan) planMember(d kmsg.DescribeGroupsResponseGroupMember, known KnownM
 	return m
 }
 
-// defaultJoinSettings sets the timeouts and protocols of the members whose JoinGroup no front has seen. It copies them from another member
-// if possible, because the members of most groups run the same program. The timeouts are at least as long as the group's stored timeouts.
+// defaultJoinSettings fills in the timeouts and protocols that are missing because no front has seen a member's JoinGroup. It copies them
+// from another member if possible, because the members of most groups run the same program. The parameter stored holds the longest timeouts
+// that the ledger has for the group, and no filled-in timeout is shorter.
 func (p *Plan) defaultJoinSettings(stored Timeouts) {
 	usual := Terms{SessionMillis: defaultSessionMillis, RebalanceMillis: defaultRebalanceMillis}
 	if i := slices.IndexFunc(p.Members, func(m Member) bool { return m.Protocols != nil }); i >= 0 {
@@ -141,8 +144,11 @@ func (p *Plan) defaultJoinSettings(stored Timeouts) {
 	}
 }
 
-// completeRebalancing supplies the protocol and subscriptions that DescribeGroups omits for a rebalancing group. Made-up values are enough,
-// because every client will join again and replace them. It also adds the extra seat that [Plan.Rebalancing] describes.
+// completeRebalancing fills in what DescribeGroups omits for a rebalancing group. The protocol comes from a member's JoinGroup or from the
+// earlier plan. An unknown subscription is left empty, because every client will join again and replace it.
+//
+// completeRebalancing also adds an extra seat without a client. The switch later removes that seat, to start a rebalance at the new
+// coordinator.
 func (p *Plan) completeRebalancing(earlier *Plan) error {
 	metadata := map[string][]byte{}
 	if earlier != nil {
@@ -164,8 +170,8 @@ func (p *Plan) completeRebalancing(earlier *Plan) error {
 		if m.Metadata == nil || slices.Equal(m.Metadata, nothing) {
 			m.Metadata = nothing
 			if m.Instance != nil {
-				// A static member stays in the group even if it misses a rebalance, and the assignor would then see this made-up empty
-				// subscription. So the rebalance timeout is raised, to let the seat's session expire before the rebalance ends.
+				// This seat has a made-up empty subscription, which must not reach the assignor. But if the client misses the rebalance, a
+				// static seat stays in the group until its session expires. So the rebalance is allowed to last longer than the session.
 				m.RebalanceMillis = max(m.RebalanceMillis, 2*m.SessionMillis)
 			}
 		}
@@ -223,7 +229,8 @@ func (p *Plan) SyncRequest(member int, ids []string, generation int32) *kmsg.Syn
 	return q
 }
 
-// Mapping returns the mapping from the plan's clients to their seats, which have joined with the given member ids and group generation.
+// Mapping returns which seat belongs to which client, for the proxy to translate the clients' requests. ids holds the member ids that the
+// coordinator has given the seats, and generation is the group generation in which the seats joined.
 func (p *Plan) Mapping(ids []string, generation int32) Mapping {
 	c := Mapping{Generation: generation, Leaderless: p.Leaderless}
 	if p.Upgrade != nil {

@@ -55,8 +55,10 @@ type Request struct {
 	partial            bool // the request is a ConsumerGroupHeartbeat that omits unchanged fields
 	needsFullHeartbeat bool // the client must send a full heartbeat instead of this partial one
 	// owned is the number of topics in a ConsumerGroupHeartbeat's list of owned partitions, or -1 if the list is omitted.
-	owned      int32
-	epochBase  int32             // what the proxy adds to the member epoch in the response
+	owned int32
+	// epochBase is added to the member epoch in the response, so that the client never sees an epoch that it has already had on the old
+	// cluster.
+	epochBase  int32
 	seat       Name              // the member id and generation that are sent to the coordinator
 	mustRejoin bool              // the client must join again instead of getting its seat's assignment
 	leaving    map[string]string // for a LeaveGroup: the member ids that the client sent, by their seats' ids
@@ -172,17 +174,20 @@ func (q *Request) Translate(c *Mapping, body []byte) []byte {
 	}
 	q.mustRejoin = at == aheadOfSeat
 	q.epochBase = c.EpochBase
-	// A positive c.EpochBase means that the group uses the consumer protocol, in which only one client ever uses a member id. So a client
-	// with an older epoch than its seat expects is not a zombie. The client has only missed a response, which coordinators tolerate.
-	// TxnOffsetCommit is the exception, because it may commit for a partition that the client has given up since that epoch.
+	// The client may send an older epoch than it had when its seat was created. In a classic group, such a client is a zombie. But with the
+	// consumer protocol (c.EpochBase > 0), only one client ever uses a member id, so the client has merely missed a response. Coordinators
+	// tolerate that, so the request gets the seat's epoch.
+	//
+	// A TxnOffsetCommit with an older epoch is still refused, because it may be for a partition that the client has given up since.
 	missedResponse := at == behindSeat && c.EpochBase > 0 && q.key != protocol.KeyTxnOffsetCommit
 	if missedResponse {
 		q.seat.Generation = c.Generation
 	}
 
 	// A client that has just moved may have different partitions from its seat, if its group was rebalancing at the switch or if the client
-	// has missed a response. A partition could then have two consumers or none. The client gets its whole assignment only in response to a
-	// full heartbeat. So a partial heartbeat is forwarded with an epoch that the coordinator refuses (W45).
+	// has missed a response. A partition could then have two consumers or none (W45). The client gets its whole assignment only in response
+	// to a full heartbeat. So a partial heartbeat is forwarded with an epoch that the coordinator refuses. The error makes the client send
+	// a full heartbeat.
 	justMoved := q.Client.Generation <= c.EpochBase && q.seat.Generation == c.Generation
 	mayDiffer := c.AssignmentMayDiffer || missedResponse
 	if q.partial && justMoved && mayDiffer {
@@ -192,7 +197,7 @@ func (q *Request) Translate(c *Mapping, body []byte) []byte {
 	return q.rewrite(body)
 }
 
-// rewrite returns a copy of the body that contains the member id and generation of q.seat.
+// rewrite returns a copy of the request's body, in which the client's member id and generation are replaced by those in q.seat.
 func (q *Request) rewrite(body []byte) []byte {
 	out := slices.Clone(body[:q.from])
 	if q.generationFirst() {
@@ -230,11 +235,12 @@ func (q *Request) translateLeaving(c *Mapping, body []byte) []byte {
 	return leave.AppendTo(nil)
 }
 
-// rebalanceIfLeaderless makes a leaderless group rebalance when a static member restarts. A group is leaderless if the switch didn't know
-// which client was its leader, so the new coordinator may have a different leader.
+// rebalanceIfLeaderless forces a rebalance when a static member restarts, if the switch didn't know which client was the group's leader. It
+// returns the changed body of the request, or nil.
 //
-// The restarting member may have been the real leader, the only client that watched for new partitions. Without a rebalance, it would come
-// back as a follower. So a made-up protocol is added to the member's JoinGroup, and the member is told to join again.
+// The restarting client may have been the leader on the old cluster, and so the only client that watched for new partitions. If the switch
+// has made another client's seat the leader, this client would come back as a follower, and nobody would watch. A coordinator rebalances
+// when a member's protocols change. So a made-up protocol is added to the client's JoinGroup, and the client is then told to join again.
 func (q *Request) rebalanceIfLeaderless(c *Mapping, body []byte) []byte {
 	q.mustRejoin = c.Leaderless && q.Client.Generation == c.Generation
 	staticRestart := q.static && q.Client.ID == ""

@@ -39,8 +39,9 @@ type Terms struct {
 // member id with the old ids under which the consumer may send requests.
 type Seat struct {
 	ID string `json:"id"`
-	// Names begins with the member's id and generation on the cluster that it has left. If that member was itself a seat, a second entry
-	// holds the id and generation that the client still sends.
+	// Names lists the member ids and generations that this seat's consumer may send. The first entry is the one that the old cluster's
+	// coordinator knew. If an earlier switch had moved the consumer to the old cluster, the consumer may still send its id from before that
+	// switch. A second entry then holds that id.
 	Names []Name `json:"names"`
 	Terms
 }
@@ -50,7 +51,8 @@ type Seat struct {
 type Mapping struct {
 	Generation int32  `json:"generation,omitempty"`
 	Seats      []Seat `json:"seats,omitempty"` // the first seat is the group's leader
-	// Leaderless means that the switch didn't know which client was the group's leader. So the first seat may not belong to that client.
+	// Leaderless means that the switch didn't know which client led the group on the old cluster. The seat that leads the group on the new
+	// cluster may therefore belong to a different client.
 	Leaderless bool `json:"leaderless,omitempty"`
 	// EpochBase is 0 for a classic group. With the consumer protocol, it is the highest member epoch that a client may have had on the old
 	// cluster. The proxy adds it to the epochs that clients see, so that no new epoch equals an old epoch.
@@ -60,8 +62,9 @@ type Mapping struct {
 	AssignmentMayDiffer bool `json:"unsettled,omitempty"`
 }
 
-// fencedGeneration is a group generation that no group reaches, so coordinators refuse it. It replaces a zombie's generation, which might
-// by chance equal the seats' generation.
+// fencedGeneration is a group generation that no group reaches, so coordinators refuse every request that has it. The proxy puts it into
+// the requests of a member with an outdated generation (a zombie). If the proxy passed the outdated generation on, it might by chance be
+// the valid generation on the new cluster.
 const fencedGeneration = math.MaxInt32
 
 // Seat returns the seat with the given member id, or nil. c may be nil.
@@ -74,25 +77,29 @@ func (c *Mapping) Seat(id string) *Seat {
 	return nil
 }
 
-// HasSeatFor reports whether a seat was created for the member that has the given id on the other cluster. c may be nil.
+// HasSeatFor reports whether a consumer has a seat. id is the member id that the consumer had on the cluster that it has left. c may be
+// nil.
 func (c *Mapping) HasSeatFor(id string) bool {
 	return c != nil && slices.ContainsFunc(c.Seats, func(s Seat) bool { return len(s.Names) > 0 && s.Names[0].ID == id })
 }
 
-// generationOrder is the result of comparing the group generation in a client's request with the client's generation when its seat was
-// planned. The proxy uses it to tell current members from zombies, and from members that must join again.
+// generationOrder says whether the group generation in a client's request is the expected one, an older one or a newer one. The expected
+// generation is the one that the client had on the old cluster when its seat was created. The proxy uses the result to tell current members
+// from zombies, and from members that must join again.
 type generationOrder uint8
 
 const (
 	sameGeneration generationOrder = iota
 	behindSeat
-	// aheadOfSeat is possible because a JoinGroup that was forwarded before the switch was FENCED can get its response at any time. Such a
-	// client is not a zombie, so it may commit. But its seat doesn't have the assignment of the newer generation.
+	// aheadOfSeat means that the client has a newer generation of the old cluster than the one for which its seat was created. That happens
+	// if a JoinGroup that was forwarded before the switch was FENCED gets its response late. The client is not a zombie, so it may commit.
+	// But its seat doesn't have the assignment of the newer generation.
 	aheadOfSeat
 )
 
-// translate returns the member id and generation by which the new coordinator knows a client. It also returns how the client's generation
-// compares with the generation for which the client's seat was planned.
+// translate takes the member id and generation that a client has sent after a switch, and returns those of the client's seat. The second
+// result says whether the client's generation is older or newer than it was when the seat was created. If the client has no seat, its
+// values are returned unchanged.
 func (c *Mapping) translate(client Name) (Name, generationOrder) {
 	for i := range c.Seats {
 		for _, known := range c.Seats[i].Names {

@@ -7,14 +7,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A group with group.protocol=streams gets no seats, so even a planned switch evicts its members. When a commit fails, a thread of Kafka
-// Streams unsubscribes and subscribes again. If a heartbeat is refused while the thread is giving up its tasks, the thread ends up without
-// a subscription, and the application shuts down (StreamsMembershipManager.onFenced in 4.3.1). So the member gets the coordinator's error
-// only once it owns no tasks.
+// A group with group.protocol=streams gets no seats. So even after a planned switch, the new coordinator refuses the members' commits and
+// heartbeats, because it doesn't know the members.
+//
+// The two refusals together can shut the application down. After a refused commit, a thread of Kafka Streams unsubscribes and subscribes
+// again. If a heartbeat is refused while the thread is giving up its tasks, the thread ends up without a subscription
+// (StreamsMembershipManager.onFenced in 4.3.1). So the front passes the refusal of a heartbeat on only when the member owns no tasks.
 
 // StreamsHeartbeat is a StreamsGroupHeartbeat request from a member that has already joined its group, perhaps on the other cluster. A
-// front keeps it until the response arrives. If the member was evicted, the front then makes it give up its tasks before it sees the
-// coordinator's error.
+// front keeps the request until the response arrives. If the coordinator responds that it doesn't know the member, the front first revokes
+// the member's tasks, and only then lets that error through.
 type StreamsHeartbeat struct {
 	request    *kmsg.StreamsGroupHeartbeatRequest
 	connection *ConnState

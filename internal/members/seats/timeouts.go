@@ -5,7 +5,8 @@ import "time"
 // Timeouts are the longest session and rebalance timeouts that any member of a group has joined with. They are stored in the ledger for the
 // group's future seats, because only a JoinGroup contains them, and a member may send none for months.
 //
-// Only timeouts above the clients' defaults are stored. A seat otherwise gets the defaults, and a timeout that is too long evicts nobody.
+// Only timeouts above the clients' defaults are stored. If none are stored, a seat gets the defaults. These may be longer than its
+// consumer's own timeouts, which is safe: only a timeout that is too short could evict the consumer.
 type Timeouts struct {
 	SessionMillis   int32 `json:"session_ms,omitempty"`
 	RebalanceMillis int32 `json:"rebalance_ms,omitempty"`
@@ -30,8 +31,9 @@ func (t Terms) longTimeouts() (long Timeouts) {
 	return long
 }
 
-// Timeouts returns the longest timeouts of each group in which a member has a timeout above the default. It ignores members that have been
-// idle for longer than their session timeout.
+// Timeouts returns, by group, the longest session and rebalance timeouts with which the members have joined. Only timeouts above the Java
+// client's defaults count, and a group without such a timeout is left out. Members that have been idle for longer than their session
+// timeout are ignored.
 func (r *MemberTable) Timeouts(now time.Time) map[string]Timeouts {
 	r.mu.Lock()
 	defer r.mu.Unlock()

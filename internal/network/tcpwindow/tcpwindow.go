@@ -21,7 +21,8 @@ const (
 	Tuned = 3 << 20
 )
 
-// Small is the largest TCP window for which Lockstep uses additional fetchers, and warns the operator.
+// Small is the size up to which a TCP window counts as small. If a small window limits the throughput, Lockstep fetches over additional
+// connections. It also warns the operator that the window is too small for the distance.
 const Small = 768 << 10
 
 // Window is an estimate of a broker connection's TCP window: the bytes that the connection carries in each round trip, with the round-trip

@@ -45,8 +45,9 @@ func Options() []kgo.Opt {
 	return []kgo.Opt{kgo.WithContext(context.WithValue(context.Background(), metersKey{}, m)), kgo.WithHooks(m)}
 }
 
-// NewClient is like kgo.NewClient, but tracks the new client's transfers separately. So the transfers of other clients with the same
-// options don't extend this client's timeouts.
+// NewClient is like kgo.NewClient, but tracks the new client's network traffic separately. A timeout from [WithTimeout] pauses while a
+// client is sending or receiving bytes. Without separate tracking, the traffic of other clients with the same options would pause the
+// timeout too.
 func NewClient(opts ...kgo.Opt) (*kgo.Client, error) {
 	return kgo.NewClient(slices.Concat(opts, Options())...)
 }
@@ -67,8 +68,8 @@ func Of(cl *kgo.Client) *Meter {
 	return nil
 }
 
-// Broker is like cl.Broker, but a request's timeouts pause during transfers with that broker. Transfers with other brokers don't pause the
-// timeouts, so an unresponsive broker is still noticed.
+// Broker is like cl.Broker, but a request's timeouts from [WithTimeout] pause while bytes are moving to or from that broker. Traffic with
+// other brokers doesn't pause the timeouts, so an unresponsive broker is still noticed.
 func Broker(cl *kgo.Client, id int32) kmsg.Requestor {
 	b := meteredBroker{to: cl.Broker(int(id))}
 	if m := metersOf(cl); m != nil {

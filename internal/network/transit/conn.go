@@ -14,8 +14,8 @@ const (
 	writeChunk = 64 << 10
 	// pollInterval is how often the operating system is queried for the progress of a large write.
 	pollInterval = 200 * time.Millisecond
-	// slack is how far the deadline that is set on the socket may lag behind the extended deadline. With this slack, a fast connection
-	// never needs to set the socket's deadline again.
+	// slack saves updates of the socket's deadline. A Conn moves its deadlines later by the time spent sending and receiving bytes, but
+	// updates the socket only when these extensions add up to slack. So a fast connection needs no update at all.
 	slack = 20 * time.Millisecond
 )
 
@@ -62,8 +62,9 @@ type deadline struct {
 
 func newDeadline(t time.Time) deadline { return deadline{pausableDeadline{t, time.Now()}, t} }
 
-// postpone extends the deadline by a transfer's duration, unless the socket's deadline has already passed. It reports whether the caller
-// must set the socket's deadline to d.armed.
+// postpone moves d later by the duration of a transfer, which lasted from `from` to `to`. The socket has its own copy of the deadline,
+// which is updated only for larger changes. postpone returns true if the caller must now set that copy to d.armed. If the socket's copy has
+// already expired, postpone does nothing.
 func (d *deadline) postpone(from, to time.Time) bool {
 	if !d.armed.After(to) {
 		return false
@@ -129,8 +130,11 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Received reports to the Conn that bytes of the current response have just arrived, which extends the deadlines. Read calls Received. A
-// proxy in this process also calls it, because the proxy collects a whole response before it forwards any bytes. Received doesn't block.
+// Received reports that bytes of the current response have just arrived. The Conn then moves its deadlines later by the time since the
+// previous bytes. Received doesn't block.
+//
+// Read calls Received. If the Conn leads to the proxy in this process, the proxy also calls it when bytes arrive from the broker. The proxy
+// forwards only whole responses, so a slow response would otherwise look like a silent broker.
 func (c *Conn) Received() {
 	c.mu.Lock()
 	now := time.Now()
@@ -160,11 +164,11 @@ func (c *Conn) Write(b []byte) (done int, _ error) {
 	return done, nil
 }
 
-// TrackWrite prepares for a write of size bytes directly to the wrapped connection, and tracks the write's progress if it is large. If
-// TrackWrite returns false, the caller must use Conn.Write instead.
+// TrackWrite reports whether the caller may bypass Conn.Write, and write `size` bytes straight to the underlying connection. For a large
+// write, TrackWrite begins to poll the operating system for the write's progress, to extend the deadlines. It returns false if the write is
+// large and the operating system can't report progress.
 //
-// A write returns as soon as its bytes are in the socket's buffer, which may hold megabytes. So only the operating system can report when
-// the bytes are really sent.
+// Polling is needed because a write returns as soon as its bytes are in the socket's buffer, which may hold megabytes.
 func (c *Conn) TrackWrite(size int) bool {
 	if size < largeWrite || c.outflow == nil {
 		return size < largeWrite

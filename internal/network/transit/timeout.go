@@ -8,9 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// WithTimeout is like context.WithTimeout, but the timeout pauses while bytes are being transferred. All transfers of the given clients
-// pause the timeout. So do the transfers of a [Meter], while [Meter.Await] is in effect for the returned context. Packages kconn and ask,
-// and the ledger's reader, call Await themselves.
+// WithTimeout is like context.WithTimeout, but the timeout pauses while the given clients are sending or receiving bytes. Other connections
+// can pause the timeout too, if their user passes the returned context to [Meter.Await]. Packages kconn and ask, and the ledger's reader,
+// do that for their own requests.
 //
 // Use WithTimeout to limit the wait for an unresponsive peer. A lease, or a limit on how long clients wait, needs a plain timeout.
 func WithTimeout(ctx context.Context, d time.Duration, clients ...*kgo.Client) (context.Context, context.CancelFunc) {

@@ -1,8 +1,8 @@
-// Package transit keeps timeouts from ending a transfer that is merely slow. It has one rule: a timeout is paused from the first to the
-// last byte of a request or a response.
+// Package transit keeps timeouts from ending a transfer that is merely slow. It has one rule: the time from the first to the last byte of a
+// request or a response doesn't count towards a timeout.
 //
-// The gap between two bytes extends the timeout only when the second byte has arrived. So a peer that stops sending is noticed within the
-// timeout. The wait for a first byte always counts towards the timeout, so a loop of retries times out too.
+// Whenever more bytes arrive, the timeout is extended by the time since the previous bytes. If a peer stops sending, nothing extends the
+// timeout, and it expires. The wait for a first byte always counts towards the timeout, so a loop of retries times out too.
 //
 //   - conn.go has a connection whose deadlines follow the rule.
 //   - timeout.go has a context that follows the rule.
@@ -23,7 +23,8 @@ type pausableDeadline struct {
 	countedUntil time.Time // the end of the last counted transfer, so that overlapping transfers count only once
 }
 
-// extend moves the deadline later by the part of a transfer's duration that has not been counted yet.
+// extend moves the deadline later by the duration of a network transfer, so that the transfer doesn't use up the timeout. If the transfer
+// overlaps an earlier one, the overlap is not added a second time.
 func (k *pausableDeadline) extend(from, to time.Time) {
 	if d := min(to.Sub(from), to.Sub(k.countedUntil)); d > 0 {
 		k.due = k.due.Add(d)
@@ -46,8 +47,9 @@ func observerOf(ctx context.Context) *observer {
 	return o
 }
 
-// Observe returns a context that carries the callback moved. While [Meter.Await] is in effect for that context, moved is called for each
-// interval in which the meter's connections transferred bytes. moved must not block.
+// Observe returns a context with a callback that is notified of network traffic. Code that waits for a connection passes the context to
+// [Meter.Await]. Until that wait ends, the callback gets each interval in which the connection was sending or receiving bytes. The callback
+// must not block.
 func Observe(ctx context.Context, moved func(from, to time.Time)) context.Context {
 	return context.WithValue(ctx, observerKey{}, &observer{moved, observerOf(ctx)})
 }
@@ -59,7 +61,8 @@ type Meter struct {
 	waiting []*observer
 }
 
-// Moved notifies the waiting contexts that one transfer has made progress between the two given times.
+// Moved reports that bytes were being sent or received between the two given times. Each context that is registered through [Meter.Await]
+// then extends its timeouts by that interval.
 func (m *Meter) Moved(from, to time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -70,7 +73,8 @@ func (m *Meter) Moved(from, to time.Time) {
 	}
 }
 
-// Await makes the meter's transfers extend ctx's timeouts, until End is called on the result. On a nil Meter, Await does nothing.
+// Await keeps ctx from timing out during a slow transfer on the connections that m tracks. Until End is called on the result, the time in
+// which these connections send or receive bytes is added to ctx's timeouts from [WithTimeout]. On a nil Meter, Await does nothing.
 func (m *Meter) Await(ctx context.Context) Wait { return m.add(observerOf(ctx)) }
 
 func (m *Meter) add(o *observer) Wait {
@@ -83,8 +87,8 @@ func (m *Meter) add(o *observer) Wait {
 	return Wait{m, o}
 }
 
-// Wait is a context's registration with a [Meter]. Until End is called, the network transfers that the meter tracks extend the context's
-// timeouts.
+// Wait is the handle that [Meter.Await] returns while a context waits for a network response. Until End is called, the context's timeouts
+// pause whenever bytes are being sent or received, so that a slow transfer can finish.
 type Wait struct {
 	m *Meter
 	o *observer

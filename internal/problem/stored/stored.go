@@ -1,14 +1,15 @@
-// Package stored restores the list of suggested commands for a sentence that has arrived without that list. The ledger doesn't store a
-// sentence's commands, and older instances don't send them.
+// Package stored finds the command lines that a stored message suggests to the operator. Normally a message comes with a list of these
+// command lines. But the ledger stores only the message's text, and older instances send only the text.
 //
-// Each function builds the possible commands from a state, such as the reason why a topic is not mirrored. The function then returns only
-// the commands that appear in the sentence. So the text of a sentence can never introduce a command.
+// The text may contain names that clients have chosen, and such a name must never be taken for a command. So the text is not parsed. Each
+// function builds the possible command lines from a state, such as the reason why a topic is not mirrored. It then returns those that occur
+// in the text.
 package stored
 
 import "github.com/lockstep-kafka/lockstep/internal/problem"
 
-// Topic returns the commands that appear in words, a sentence that says why a topic is not mirrored. The arguments state and reason have
-// the values that the admin API uses.
+// Topic returns the command lines that are suggested in a message about why a topic is not mirrored. The argument words is the message's
+// text. The arguments state and reason have the values that the admin API uses.
 func Topic(words, mirror, topic, state, reason string) problem.Commands {
 	keep := problem.Run("failover --topic", topic)
 	drop := problem.Run("delete --topic", topic)
@@ -31,8 +32,8 @@ func Topic(words, mirror, topic, state, reason string) problem.Commands {
 	return fitting.In(words)
 }
 
-// Failure returns the commands that appear in words, a sentence about a partition. The sentence says why the partition is FAILED,
-// unreadable or kept STOPPED, or why an operator's command has failed for it.
+// Failure returns the command lines that are suggested in an error message about a partition. The argument words is the message's text. The
+// message says why the partition is FAILED, unreadable or kept STOPPED, or why an operator's command has failed for it.
 func Failure(words, mirror, topic string) problem.Commands {
 	fitting := problem.Commands{
 		problem.Run("set --mirror", mirror, "--unclean-leader-election", "true"),
@@ -50,7 +51,8 @@ func Failure(words, mirror, topic string) problem.Commands {
 	return fitting.In(words)
 }
 
-// Warning returns the commands in the sentence of a mirror's warning. All of these commands are read-only.
+// Warning returns the command lines that are suggested in a warning about a mirror. The argument words is the warning's text. All of these
+// commands are read-only.
 func Warning(words, mirror, kind string) problem.Commands {
 	fitting := map[string]problem.Command{
 		"acls":          problem.Run("acls --mirror", mirror),
@@ -61,7 +63,8 @@ func Warning(words, mirror, kind string) problem.Commands {
 	return problem.Commands{fitting[kind]}.In(words)
 }
 
-// Drill returns the commands in a sentence that says why a drill has failed. All of these commands are read-only.
+// Drill returns the command lines that are suggested in the error message of a failed drill. The argument words is the message's text. All
+// of these commands are read-only.
 func Drill(words, mirror string, topics []string) problem.Commands {
 	fitting := problem.Commands{problem.Run("status"), problem.Run("instances"), problem.Run("describe --groups")}
 	for _, topic := range topics {

@@ -2,13 +2,12 @@ package txnnote
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// FindSnapshot finds the snapshot of transactional ids from the latest switch to a cluster that has its own ledger. It returns the store
-// that has the snapshot, and the cluster's side (source or destination) in that store. An older snapshot would misjudge the producers,
-// because it describes an earlier switch.
+// FindSnapshot finds out which ledger has the newest [Snapshot] for a cluster. A snapshot is the state of the transactional ids when a
+// switch moved the clients to that cluster. An older snapshot describes an earlier switch, and would misjudge the producers.
 //
-// own reads the cluster's own ledger, in which the cluster is the destination. other reads the other cluster's ledger, in which the cluster
-// is the source. Both must be searched, because an installation may have run a separate Lockstep for each cluster. Such an installation has
-// stored the snapshots for both clusters in the other ledger.
+// The snapshot is normally in the cluster's own ledger (own), where the cluster is called the destination. But an installation that has run
+// a separate Lockstep for each cluster keeps all snapshots in one ledger. So the snapshot may be in the other cluster's ledger (other),
+// where the cluster is called the source. FindSnapshot returns the ledger's Store, and the side under which to look the snapshot up.
 func FindSnapshot(own, other Store) (Store, epoch.Side) {
 	// The error is ignored. An error that matters is reported when the caller reads the snapshot from own.
 	earlier, _ := other.Snapshot(epoch.SideSource)

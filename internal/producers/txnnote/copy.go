@@ -11,9 +11,11 @@ import (
 // maxConcurrentCopies is the number of transactional ids that are copied concurrently, so that their writes share round trips.
 const maxConcurrentCopies = 32
 
-// CopyTo copies the snapshot of the latest switch towards side (source or destination) into another store. It also copies the notes about
-// the producers that have moved since: each [Adoption], and the sequence numbers of their first batches. The snapshot is written last, so
-// its presence shows that the copy is complete.
+// CopyTo copies to another Store all that transactional producers need in order to continue after the latest switch to a cluster. The
+// parameter side says whether that cluster is the source or the destination.
+//
+// For each producer that has moved, CopyTo copies the new producer id ([Adoption]) and the sequence numbers of the first batches. It copies
+// the state of the transactional ids at the switch ([Snapshot]) last, so the snapshot's presence shows that the copy is complete.
 func (b Store) CopyTo(ctx context.Context, to Store, side epoch.Side) error {
 	snapshot, err := b.Snapshot(side)
 	if snapshot == nil {

@@ -111,8 +111,9 @@ func (b Store) tryPutNotes(ctx context.Context, log *slog.Logger, notes ...*ledg
 	return err == nil
 }
 
-// PutLatestSnapshot stores a snapshot for [Store.LatestSnapshot], unless the ledger already has it. A failover needs the snapshot even if
-// the cluster that the clients were using is lost. PutLatestSnapshot retries for as long as current returns true.
+// PutLatestSnapshot stores in this cluster's ledger the state of the transactional ids at the latest switch, unless the ledger already has
+// it. So if the other cluster is lost, a failover can still get that state from [Store.LatestSnapshot]. PutLatestSnapshot retries for as
+// long as the function current returns true.
 func (b Store) PutLatestSnapshot(ctx context.Context, log *slog.Logger, s Snapshot, current func() bool) {
 	for ; ctx.Err() == nil && current(); backoff.Sleep(ctx, retryPause) {
 		if !b.View.Fresh() {

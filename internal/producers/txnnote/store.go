@@ -14,10 +14,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Store reads and writes the ledger notes that let one mirror's transactional producers continue after a switch.
+// Store reads and writes the ledger entries that let one mirror's transactional producers continue after a switch.
 //
-// These notes have the mirror's name as their id, as the notes of the switch itself do, so all are in one ledger partition. An instance
-// that has read a switch's decision or acknowledgement has therefore also read the notes that were written before it.
+// These entries are stored under the mirror's name, which puts them into the same ledger partition as the entries about the switch's
+// progress. So an instance that has read of a step of the switch has also read the producers' entries that were written before that step.
 type Store struct {
 	View   *ledger.View
 	Writer *ledger.Writer
@@ -28,14 +28,15 @@ var (
 	// snapshotNote holds the state of the transactional ids at a switch. The note's key says whether the clients moved to the source or to
 	// the destination.
 	snapshotNote = ledger.Declare[Snapshot]("txn-stay.*", ledger.PerMirror, "b025eb1")
-	// adoptionNote holds a transactional producer's identity after a switch.
+	// adoptionNote holds a transactional producer's identity after a switch. The entry pairs the producer id and epoch that the producer
+	// still sends with those that the new cluster has issued for it.
 	adoptionNote = ledger.Declare[Adoption]("txn-adoption.*", ledger.PerMirror, "b025eb1")
 	// firstSequenceNote holds the sequence number of a moved transactional producer's first batch to a partition. Each partition has its
 	// own note, because several instances may write these notes concurrently.
 	firstSequenceNote = ledger.Declare[firstSequence]("txn-adoption.*.first", ledger.AfterTopic, "0c3f3e6")
 )
 
-// In returns a store that reads from now, an up-to-date copy of the ledger.
+// In returns a copy of b that reads from the given up-to-date copy of the ledger.
 func (b Store) In(now ledger.SyncedView) Store {
 	b.View = now.View()
 	return b
@@ -79,11 +80,12 @@ func (s *Snapshot) trim(room int) (dropped int, err error) {
 	return dropped, nil
 }
 
-// lastUses estimates when each transactional id was last used on the cluster that the clients leave.
+// lastUses estimates when each transactional id was last used on the cluster that the clients leave. If the snapshot is too large for the
+// ledger, the least recently used ids are dropped.
 //
-// A coordinator reports a time only for an id that has begun a transaction. But a Flink sink initialises its next id in advance. That id
-// has no time yet, and must still rank above thousands of ids that the sink never uses again. Brokers issue producer ids in ascending
-// blocks. So an id without a time counts as slightly newer than the id with the next lower producer id.
+// A coordinator reports a time only for a transactional id that has begun a transaction. But a Flink sink initialises its next id in
+// advance, and that id must be kept in preference to thousands that the sink never uses again. Brokers issue producer ids in ascending
+// blocks. So the entries are sorted by producer id, and an entry without a time counts as slightly newer than the entry before it.
 func (s *Snapshot) lastUses() map[string]int64 {
 	ids := slices.DeleteFunc(slices.Collect(maps.Keys(s.IDs)), func(id string) bool { return s.IDs[id].Newest == nil })
 	slices.SortFunc(ids, func(a, b string) int { return cmp.Compare(s.IDs[a].Newest.ProducerID, s.IDs[b].Newest.ProducerID) })
@@ -96,7 +98,9 @@ func (s *Snapshot) lastUses() map[string]int64 {
 		}
 		used[id] = last
 	}
-	used[""] = math.MaxInt64 // The empty id is the flag of SetLocalUnknown, and must never be removed.
+	// An entry with the empty transactional id is not a producer, but a flag that [Snapshot.SetLocalUnknown] sets. It counts as the newest
+	// entry, so that it is never dropped from the snapshot.
+	used[""] = math.MaxInt64
 	return used
 }
 
@@ -116,15 +120,17 @@ func (b Store) firstSequenceSubject(s *Snapshot, id string) ledger.Subject[first
 	return firstSequenceNote.With(snapshotKey(s, b.Mirror+"/"+id))
 }
 
-// firstSequence is the ledger note with the sequence number of a moved transactional producer's first batch to one partition of the new
-// cluster. The broker expects that producer to begin at 0, so the proxy subtracts this number from the producer's sequence numbers.
+// firstSequence is a ledger entry about one transactional producer and one partition. It holds the sequence number of the first batch that
+// the producer sent to the partition after a switch. The new cluster's broker expects the producer to begin at 0, so the proxy subtracts
+// this number from the producer's sequence numbers.
 type firstSequence struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Sequence  int32  `json:"sequence"`
 }
 
-// FirstSequence returns the sequence number of a moved producer's first batch to a partition, if that number was stored. It takes no lock.
+// FirstSequence returns the sequence number of the first batch that a transactional producer sent to a partition after the switch that s
+// describes. ok is false if the ledger doesn't have that number. FirstSequence takes no lock.
 func (b Store) FirstSequence(s *Snapshot, id, topic string, partition int32) (sequence int32, ok bool) {
 	// An unreadable note counts as missing. That is safe, because PutFirstSequences refuses to replace such a note.
 	f, _ := b.firstSequenceSubject(s, id).Shared(b.View, ledger.PartitionKey(topic, partition))
@@ -147,9 +153,12 @@ func (b Store) FirstSequences(s *Snapshot, id string) (Sequences, error) {
 	return all, nil
 }
 
-// PutFirstSequences stores the sequence numbers of a moved producer's first batches, and returns when the instance's copy of the ledger
-// contains them. It refuses to replace an unreadable note, because the broker would then mistake the later batch for a duplicate of the
-// first batch.
+// PutFirstSequences stores, for each partition, the sequence number of the first batch that a transactional producer sent after a switch.
+// It returns when the instance's copy of the ledger contains the numbers.
+//
+// The proxy subtracts the stored number from the producer's sequence numbers, so the number must never change. If it did, a second batch
+// would reach the broker with the sequence number 0, and be dropped as a duplicate. So PutFirstSequences fails rather than replace an
+// unreadable entry.
 func (b Store) PutFirstSequences(ctx context.Context, s *Snapshot, id string, all Sequences) error {
 	var notes []*ledger.Note
 	for topic, partitions := range all {
@@ -164,8 +173,9 @@ func (b Store) PutFirstSequences(ctx context.Context, s *Snapshot, id string, al
 	return b.Writer.PutNotes(ctx, notes...)
 }
 
-// DeleteAdoptions deletes the [Adoption] notes and first sequence numbers of the given transactional ids. s is the snapshot of an earlier
-// switch, to a cluster that the clients have since left.
+// DeleteAdoptions deletes what the ledger holds for translating the requests of the given transactional ids: their new producer ids
+// ([Adoption]), and the sequence numbers of their first batches. These entries are stored separately for each switch, and s says which
+// switch's entries to delete.
 func (b Store) DeleteAdoptions(ctx context.Context, s *Snapshot, ids []string) error {
 	var gone []*ledger.Note
 	firsts := map[string]bool{}

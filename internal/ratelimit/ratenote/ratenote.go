@@ -15,8 +15,8 @@ import (
 var (
 	// limitNote holds the limit in bytes per second that a command has set.
 	limitNote = ledger.Declare[int64]("rate-limit", ledger.PerMirror, "b21f172")
-	// usageNote holds an instance's use of the limit in bytes per second. The note's id ends in the lowest number among the partitions of
-	// the ledger topic that are assigned to the instance.
+	// usageNote holds an instance's use of the limit in bytes per second. Each instance needs a note of its own, and each partition of the
+	// ledger topic is assigned to only one instance. So the note's id ends in the number of the instance's lowest ledger partition.
 	usageNote = ledger.Declare[usage]("rate-use", ledger.PerMirror, "b21f172")
 )
 
@@ -36,7 +36,8 @@ type Writer interface {
 // configured limit.
 func Limit(v ledger.Notes, mirror string, configured int64) int64 {
 	if set, _ := limitNote.Get(v, mirror); set != nil {
-		// An unreadable ledger note is ignored, because it must not stop the mirroring.
+		// A command has set a limit. If the stored limit were unreadable, set would be nil and the configured limit would apply, so that
+		// mirroring goes on.
 		return *set
 	}
 	return configured
@@ -54,9 +55,10 @@ func Set(ctx context.Context, w Writer, mirror string, limit *int64) error {
 // shares of the limit from these entries.
 type usage struct {
 	At              time.Time `json:"at"`
-	OwnedPartitions int       `json:"owns"`           // the number of the ledger topic's partitions that are assigned to the instance
-	CaughtUpRate    int64     `json:"live"`           // bytes per second for partitions that are caught up
-	Throttled       bool      `json:"held,omitempty"` // whether the limit has made the instance wait, so that it could use a larger share
+	OwnedPartitions int       `json:"owns"` // the number of the ledger topic's partitions that are assigned to the instance
+	CaughtUpRate    int64     `json:"live"` // bytes per second for partitions that are caught up
+	// Throttled is set if the limit has made the instance wait. Such an instance needs a larger share.
+	Throttled bool `json:"held,omitempty"`
 }
 
 // share computes this instance's share of a mirror's limit. The caught-up partitions of all instances are served first. The rest of the
@@ -75,8 +77,8 @@ func share(limit int64, own usage, others []usage) ratelimit.Rates {
 		}
 	}
 	if owned < ledger.Partitions {
-		// The published entries don't cover all partitions of the ledger topic. So some instance has not published its usage yet, and a
-		// share is reserved for it.
+		// Each partition of the ledger topic is assigned to one instance, and each instance publishes how many it has. Here the numbers
+		// don't add up to all partitions. So some instance has not published its usage yet, and a share is reserved for it.
 		instances, throttled = instances+1, throttled+1
 	}
 	return ratelimit.Rates{
@@ -93,15 +95,18 @@ type Sharer struct {
 	Writer  Writer
 	Limiter *ratelimit.Limiter
 
-	own           usage
-	caughtUpBytes int64 // the limiter's total for caught-up partitions at the time own.At
+	own usage
+	// caughtUpBytes is how many bytes had been fetched for caught-up partitions at the time own.At. The next update computes their rate
+	// from the increase.
+	caughtUpBytes int64
 }
 
 func (s *Sharer) noteID(ledgerPartition int32) string {
 	return fmt.Sprintf("%s/%d", s.Mirror, ledgerPartition)
 }
 
-// Limiting reports whether the mirror had a limit at the last call of Step. The caller needn't call Step while the mirror has no limit.
+// Limiting reports whether the last call of Step found a limit in bytes per second for the mirror. If not, the caller can suspend its
+// periodic calls of Step until a limit is set.
 func (s *Sharer) Limiting() bool { return !s.own.At.IsZero() }
 
 // Step updates the limiter's rates, and publishes this instance's usage in the ledger if an update is due. The argument owned lists the

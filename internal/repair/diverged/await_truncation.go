@@ -26,8 +26,8 @@ func AwaitsTruncation(view *ledger.View, p *ledger.Partition) bool {
 	case r == nil:
 		return false
 	case r.Log.Open() == nil:
-		// Nothing has been mirrored yet. Don't expect a truncation if the copy is being filled, or has an error such as a deleted source
-		// topic. Both can last long.
+		// Nothing has been mirrored yet. Report false if the copy is being filled, or has an error such as a deleted source topic. Either
+		// can last long, so callers should not wait for a truncation.
 		return r.State == epoch.StateLogAlignment && r.Error == "" && view.Fill(p.Topic, p.Partition) == nil
 	case r.Log.Open().Kind != epoch.Native:
 		return false
@@ -42,8 +42,8 @@ func AwaitsTruncation(view *ledger.View, p *ledger.Partition) bool {
 // truncationWait is how long [AwaitTruncations] waits for the next partition to be truncated.
 const truncationWait = 20 * time.Second
 
-// AwaitTruncations waits until each of the partitions has a ledger entry and is truncated. It gives up after truncationWait without
-// progress, because there may be no running instance.
+// AwaitTruncations waits until each of the partitions has a ledger entry, and a mirror has truncated the partition's diverged records. Only
+// a running instance does that, and there may be none. So AwaitTruncations gives up after truncationWait without progress.
 func AwaitTruncations(ctx context.Context, view *ledger.View, keys []partkey.Key) {
 	done := func(k partkey.Key) bool {
 		p := view.Partition(k.Topic, k.Partition)

@@ -72,7 +72,9 @@ func parseLine(text []byte) (*Line, error) {
 			return nil, errors.New("a number of its producer is negative")
 		}
 	}
-	if l.Origin == Late { // a failback may have mirrored the record since the export
+	if l.Origin == Late {
+		// Refuse a record that was exported from the former source before a failback. The failback may have mirrored the record since, so
+		// an import could duplicate it.
 		return nil, problem.Errorf("it was exported from the source before a failback, so %s appends it", problem.Run("late append --all"))
 	}
 	return &l, nil

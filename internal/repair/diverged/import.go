@@ -24,8 +24,9 @@ type Import struct {
 	Selected, Chosen func(*Line) bool
 	Destination      []kgo.Opt
 	View             *ledger.View // the in-memory copy of the destination's ledger, which must be running
-	// Source returns the access to a mirror's source, or nil if the source must not be queried. The source matters because a record may
-	// have been written back or sent again on the source, and then mirrored to this cluster.
+	// Source returns the client options and the ledger of a mirror's source, or nil if the source must not be queried. While the clients
+	// used the source, an earlier import may have written a record there, or its producer may have sent it again. The mirror has then
+	// copied the record to this cluster, so importing it would add a duplicate.
 	Source func(ctx context.Context, mirror string) (*Source, error)
 	// PairedMirror is the mirror's name if the installation has two sites. Otherwise it is empty.
 	PairedMirror string
@@ -34,7 +35,9 @@ type Import struct {
 	AllowCompacted   bool
 	SkipTransactions bool
 	DryRun           bool
-	Wait             writeback.Wait // waits for producers' retries; a dry run doesn't wait
+	// Wait delays the import while producers may still send some of the records again by themselves, which would duplicate them. A dry run
+	// doesn't wait.
+	Wait writeback.Wait
 
 	cl          *kgo.Client
 	sources     map[string]*Source // by mirror
@@ -45,8 +48,8 @@ type Import struct {
 	rules       importRules
 }
 
-// Source holds the client options and the ledger of a mirror's source cluster. An import uses them to skip records that were already
-// written back or sent again on that cluster.
+// Source holds the client options and the ledger of a mirror's source cluster. `lockstep diverged import` uses them to avoid duplicates. It
+// skips a record if an earlier command has already written the record to that cluster, or if the record's producer has sent it there again.
 type Source struct {
 	Client []kgo.Opt
 	Ledger *ledger.View // nil if the source has no ledger
@@ -58,17 +61,20 @@ type Source struct {
 // for each reason.
 type Imported struct {
 	Records int64 `json:"records"` // written by this run; in a dry run, the records that would be written
-	// WrittenBefore counts the records that an earlier import or `lockstep late append` has written, or marked as written, on the
-	// destination.
+	// WrittenBefore counts the records that an earlier command has handled on the destination. That command has either written the record,
+	// or has found that its producer had sent it again. The command may be an import, or `lockstep late append`, which appends the former
+	// source's diverged records.
 	WrittenBefore int64 `json:"written_before"`
-	// OnSource counts the records that an earlier import or append has written, or marked as written, on the source.
+	// OnSource is like WrittenBefore, for commands that were run against the source at a time when the clients used that cluster.
 	OnSource  int64 `json:"written_on_source"`
 	SentAgain int64 `json:"sent_again"` // sent again by their producers
-	Shown     int64 `json:"shown"`      // visible at their own offsets, so they never diverged
+	// Shown counts the records that clients of this cluster can read at the exported offset. These records have never diverged.
+	Shown     int64 `json:"shown"`
 	NotChosen int64 `json:"not_chosen"`
 	Split     int64 `json:"split"` // skipped because only a part of their transaction was chosen
-	// Compacted counts the records that were skipped in the CompactedTopics. BesideCompacted counts the records of other topics that were
-	// skipped because they may share a transaction with those records.
+	// Compacted counts the records that were skipped because their topic is compacted, so they could overwrite newer values.
+	// CompactedTopics lists these topics. BesideCompacted counts the records of other topics that were skipped because they may share a
+	// transaction with those records.
 	Compacted       int64    `json:"compacted,omitempty"`
 	CompactedTopics []string `json:"compacted_topics,omitempty"`
 	BesideCompacted int64    `json:"beside_compacted,omitempty"`
@@ -77,7 +83,8 @@ type Imported struct {
 	Transactional int64 `json:"transactional,omitempty"`
 }
 
-// importAction is what an import does with one record of the file: skip it, only mark it as written in the ledger, or write it.
+// importAction is what `lockstep diverged import` does with one exported record. It skips the record, or writes it. Or, if the record's
+// producer has already sent it again, it only stores in the ledger that the record is done.
 type importAction uint8
 
 const (
@@ -204,8 +211,8 @@ func (im *Import) lines(ctx context.Context, f func(*Line) error) error {
 	})
 }
 
-// analyse reads the file to find the transactions of which only some records are chosen. It then searches the logs for records that their
-// producers have sent again.
+// analyse makes a first pass over the export file. It finds the transactions of which the operator's filters select only some records. It
+// then searches the clusters for exported records that their producers have sent again.
 func (im *Import) analyse(ctx context.Context) error {
 	im.sources = map[string]*Source{}
 	im.splits = writeback.SplitTxns{}
@@ -231,7 +238,8 @@ func (im *Import) analyse(ctx context.Context) error {
 				im.retries[k] = &writeback.Retries{}
 			}
 			im.retries[k].Want(r)
-			if l.Origin != Direct { // a producer that writes directly to the brokers doesn't move to another cluster
+			if l.Origin != Direct {
+				// Wait for retries only from producers that have moved to this cluster. A producer that bypasses Lockstep doesn't move.
 				im.awaited[k] = states[k]
 			}
 			im.rules.add(r)
@@ -274,8 +282,8 @@ func (im *Import) search(ctx context.Context, x *writeback.Retries, state *ledge
 	return nil
 }
 
-// each calls f for each chosen record, with the action for that record. state is the partition's state in the ledger, and may be nil for a
-// skipped record.
+// each calls f for each exported record that passes the operator's filters. It tells f whether to write the record, only mark it as
+// written, or skip it. state is the partition's state in the ledger, and may be nil for a skipped record.
 func (im *Import) each(
 	ctx context.Context,
 	written *writeback.Written,
@@ -300,8 +308,11 @@ func (im *Import) each(
 	return n, err
 }
 
-// stateIfUnwritten returns the ledger state of a record's partition, or nil if the record has already been written back on either cluster.
-// For a record that is not chosen, it doesn't query the source, and doesn't fail if the partition is not writable.
+// stateIfUnwritten returns the ledger state of a record's partition. It returns nil if an earlier command has already written the record,
+// to this cluster or to the source. It fails if the partition is not writable.
+//
+// If the operator's filters exclude the record, chosen is false. stateIfUnwritten then neither queries the source nor requires a writable
+// partition.
 func (im *Import) stateIfUnwritten(
 	ctx context.Context,
 	written *writeback.Written,
@@ -339,7 +350,8 @@ func (im *Import) decide(ctx context.Context, state *ledger.PartitionState, r wr
 		return skip, err
 	}
 	for _, again := range im.retries[k].Find(r) {
-		// A retry on the source counts only if the mirror has copied it to this cluster.
+		// The record's producer has sent the record again. If that retry went to the source, skip the record only if the mirror has copied
+		// the retry to this cluster.
 		is, err := !again.OnSource, error(nil)
 		if !is {
 			is, err = im.isVisible(ctx, state, recordIdentity{again.Offset, again.Epoch, again.Content})
@@ -372,8 +384,9 @@ func (im *Import) decide(ctx context.Context, state *ledger.PartitionState, r wr
 	return skip, nil
 }
 
-// isVisible reports whether clients of this cluster can read a record at its own offset. An earlier release may have exported such a record
-// as diverged by mistake, even with the origin "direct" and without its leader epoch.
+// isVisible reports whether clients of this cluster can read an exported record at the offset that the export gives. That can happen
+// because an earlier release may have exported a visible record as diverged by mistake. That release may even have labelled the record as
+// written directly at the brokers, and left out its leader epoch.
 func (im *Import) isVisible(ctx context.Context, state *ledger.PartitionState, id recordIdentity) (bool, error) {
 	if id.epoch >= 0 && state.Log.Chain.At(id.v) > id.epoch { // on this cluster, the offset belongs to a later leader epoch
 		return false, nil
@@ -407,9 +420,9 @@ func (im *Import) writableState(r writeback.Record) (*ledger.PartitionState, err
 	return p.Record, nil
 }
 
-// placeholderState returns an empty ledger state for a partition that is missing from this cluster's ledger, if the other site mirrors the
-// partition from this cluster. The entry is missing if the clients were switched back before this cluster had mirrored the partition. For
-// any other partition, placeholderState returns notFound, because the partition may be unrelated to the export.
+// placeholderState handles a record whose partition is missing from this cluster's ledger. That happens if the clients were switched back
+// to this cluster before it had mirrored the partition. If the other site's ledger has the partition, placeholderState returns an empty
+// state, so that the import can go on. Otherwise it returns notFound, because the partition may be unrelated to the exported records.
 func (im *Import) placeholderState(ctx context.Context, r writeback.Record, notFound error) (*ledger.PartitionState, error) {
 	s, err := im.source(ctx, im.PairedMirror)
 	if s == nil || s.Ledger == nil || s.Ledger.Partition(r.Topic, r.Partition) == nil {

@@ -15,20 +15,23 @@ import (
 // configsWait is how long the destination may take to describe the topics.
 const configsWait = 30 * time.Second
 
-// importRules decides, from the topics' configs, which records an import must skip and which records the brokers would refuse.
+// importRules decides, from the topics' configs, which records `lockstep diverged import` must skip and which records the brokers would
+// refuse.
 //
-// Any record of a compacted topic might overwrite a newer value. A search for newer records with the same key would prove nothing: the log
-// cleaner may have removed a tombstone, and a client may write the key during the import.
+// Unless the operator consents, all records of a compacted topic are skipped, because any of them might overwrite a newer value. A search
+// for newer records with the same key would prove nothing: the log cleaner may have removed a tombstone, and a client may write the key
+// during the import.
 type importRules struct {
 	configs   map[string]ask.Configs
 	overwrite bool
-	// skippedProducers holds the producers that have a skipped record in a compacted topic. Before KIP-890, a producer's transactions can't
-	// be told apart across partitions. So all transactions of these producers are skipped.
+	// skippedProducers holds the producers that have a skipped record in a compacted topic. A transaction must be imported whole or not at
+	// all. Before KIP-890, a producer's transactions can't be told apart across partitions. So all transactions of these producers are
+	// skipped.
 	skippedProducers map[txnProducer]bool
 }
 
-// txnProducer identifies a transactional producer by its id and epoch. An import uses it to find the records that may belong to the same
-// transaction.
+// txnProducer identifies a transactional producer by its id and epoch. `lockstep diverged import` uses it to find the exported records that
+// may belong to the same transaction.
 type txnProducer struct {
 	id    int64
 	epoch int16
@@ -59,8 +62,8 @@ func (im *Import) readConfigs(ctx context.Context) error {
 	return nil
 }
 
-// add remembers the producer of a transactional record that is skipped in a compacted topic. Call add for every chosen record before
-// calling wouldSplitTxn.
+// add remembers the producer of a transactional record if the import must skip that record because its topic is compacted. Before calling
+// wouldSplitTxn, call add for every record that passes the operator's filters.
 func (x *importRules) add(r writeback.Record) {
 	if who, transactional := txnProducerOf(r); transactional && x.mayOverwrite(r) {
 		x.skippedProducers[who] = true

@@ -44,8 +44,9 @@ func newRecordLookup(cl *kgo.Client) *recordLookup {
 	return &recordLookup{cl: cl, ranges: map[partkey.Key]*cachedRange{}}
 }
 
-// isVisible reports whether clients can read the record want at its offset. virtual is the partition's offset mapping, or nil if l.cl
-// already sees the offsets that clients see. If want has no leader epoch, it matches any epoch.
+// isVisible reports whether clients can read the given record at its offset. If the record has no leader epoch, it matches any epoch. The
+// parameter virtual maps the broker's offsets to the offsets that clients see. Pass nil if this lookup's Kafka client needs no such
+// mapping.
 func (l *recordLookup) isVisible(ctx context.Context, k partkey.Key, virtual *epoch.Log, want recordIdentity) (bool, error) {
 	w := l.ranges[k]
 	if w == nil || want.v < w.from || want.v >= w.to {
@@ -63,8 +64,8 @@ func (l *recordLookup) isVisible(ctx context.Context, k partkey.Key, virtual *ep
 	return sameContent && sameEpoch, nil
 }
 
-// cache replaces a partition's cached range. The ranges of other partitions are kept up to maxCachedRecords, because a file may interleave
-// the records of several partitions.
+// cache stores w as a partition's cached records, in place of the previous ones. The records of other partitions stay in the cache, because
+// an export file may interleave several partitions. If the total would exceed maxCachedRecords, the cache is emptied first.
 func (l *recordLookup) cache(k partkey.Key, w *cachedRange) {
 	before := l.ranges[k]
 	if before != nil {
@@ -114,8 +115,8 @@ func (l *recordLookup) load(ctx context.Context, k partkey.Key, virtual *epoch.L
 	return w, err
 }
 
-// locate returns the offset from which l.cl must fetch to get the record that clients see at v. It also reports whether the cluster has the
-// partition.
+// locate converts v, an offset as clients see it, to the offset from which l.cl must fetch. The two can differ if l.cl reads a mirrored
+// partition directly from the brokers. locate also reports whether the cluster has the partition.
 func (l *recordLookup) locate(ctx context.Context, k partkey.Key, virtual *epoch.Log, v int64) (p int64, exists bool, _ error) {
 	ctx, cancel := transit.WithTimeout(ctx, lookupWait, l.cl)
 	defer cancel()

@@ -75,8 +75,8 @@ func (r *Reader) Scan(ctx context.Context, view *ledger.View, p *ledger.Partitio
 		}
 	}
 	if p.Record.Log.Open() != nil && AwaitsTruncation(view, p) {
-		// The mirror has yet to truncate this log. A log without any mirrored range needs no check here, because the scan has already set
-		// the error if that log has records.
+		// The mirror has yet to truncate this log, so the result is incomplete. If the ledger describes no part of the log yet,
+		// scan.addBatch has already set the same error at the first record.
 		f.incomplete = ErrNotCompared
 	}
 	out.result = f
@@ -107,8 +107,8 @@ func (r *Reader) dial(ctx context.Context, mirror string) *sourceLookup {
 	return &sourceLookup{recordLookup: newRecordLookup(cl)}
 }
 
-// maxScans limits how often a log is scanned while its ledger entry keeps changing. It is more than a failback needs, even if the failback
-// rebuilds a compacted log.
+// maxScans is the maximum number of scans of one log. A scan is repeated if the partition's ledger entry has changed meanwhile. A failback
+// changes the entry fewer times than this, even if it rebuilds a compacted log.
 const maxScans = 8
 
 // scanUntilStable repeats a scan until the partition's ledger entry lists the same visible ranges of the log (spans) before and after the
@@ -136,15 +136,15 @@ func scanUntilStable(
 	return nil, errors.New("its mirror began anew each time that the log was read: pause the topic, and run this command again")
 }
 
-// sameSpans reports whether a scan that used the ledger entry a is still valid under the later entry b. Log.Open returns the newest span
-// (range of the log), or nil.
+// sameSpans reports whether two versions of a partition's ledger entry make the same batches visible. If so, a search for hidden batches
+// that used the older version a is still valid under the newer version b.
 func sameSpans(a, b *ledger.PartitionState) bool {
 	x := a.Log.Open()
 	y := b.Log.Open()
 	switch {
 	case a.Lineage != b.Lineage || a.Log.LastGen != b.Log.LastGen:
-		// The log's history has a new id (Lineage), as after a failback. Or the mirror has a new number for the batches that it writes
-		// (LastGen).
+		// Different batches may be visible now. A new Lineage means that the log was truncated, as by a failback. A new LastGen means that
+		// the mirror has begun a new range of the log.
 		return false
 	case x == y:
 		return true // Neither entry describes any range of the log, or both point to the same newest range.
@@ -200,8 +200,8 @@ type Partition struct {
 	result *scanResult
 }
 
-// Unknown returns the number of batches whose offsets, as clients saw them, can't be determined. Such batches were written directly at the
-// brokers, or were written by clients after a failover whose description no longer exists.
+// Unknown returns the number of batches whose offsets, as clients saw them, can't be determined. Either such a batch was written directly
+// at the brokers. Or clients wrote it after a failover, and the topic __lockstep_stops no longer has that failover's offsets.
 func (p *Partition) Unknown() int { return p.result.unknown }
 
 // Incomplete returns the reason why the partition may have more diverged records than [Partition.Each] has found. It returns nil if the

@@ -24,8 +24,10 @@ type Origin string
 const (
 	Mirrored Origin = "mirrored" // copied from the source
 	Native   Origin = "native"   // written by a client while the partition was STOPPED
-	Direct   Origin = "direct"   // written directly at the brokers during mirroring; has the brokers' offset and the epoch -1
-	Late     Origin = "late"     // exists only on the source, beyond the offset of the failover
+	// Direct means that a client bypassed Lockstep and wrote to the brokers during mirroring. Clients never saw such a record through
+	// Lockstep, so it is exported with the broker's offset and the leader epoch -1.
+	Direct Origin = "direct"
+	Late   Origin = "late" // exists only on the source, beyond the offset of the failover
 )
 
 // batchPosition is the offset range and the leader epoch that clients see, or once saw, for a batch, together with the batch's origin. An
@@ -41,10 +43,11 @@ type batchPosition struct {
 type hiddenBatch struct {
 	batchPosition
 	p int64 // the broker's base offset
-	// earlier means that the batch belongs to an earlier log of the partition, which the present log has replaced as a whole.
+	// earlier means that the batch was written before the mirror last began the partition's copy anew, which hid all older batches.
 	earlier bool
-	adopted bool // the batch was written before Lockstep took the topic over
-	kept    bool // kept means that the batch survived the first failback after it was written.
+	adopted bool // adopted means that clients wrote the batch at a time when Lockstep didn't manage the topic yet.
+	// kept means that the first failback after the batch was written left the batch visible. The batch was hidden only later.
+	kept bool
 
 	uncommitted bool           // the batch's transaction was aborted, or has not ended
 	marker      *batchPosition // the position of the commit marker of the batch's transaction
@@ -56,48 +59,52 @@ type scan struct {
 	*scanResult
 	walker      *epoch.Walker
 	clientRange *clientRange
-	failovers   []*restore.Failover // the failovers that lie after the batches read so far, oldest first
-	open        map[int64][]int     // by producer id: the indexes of the hidden batches whose transaction has no marker yet
-	err         error
+	// failovers lists the failovers whose position in the log the scan has not reached yet, oldest first.
+	failovers []*restore.Failover
+	open      map[int64][]int // by producer id: the indexes of the hidden batches whose transaction has no marker yet
+	err       error
 }
 
-// clientRange is a range of the broker's log that clients wrote, after a failover or before Lockstep took the topic over. The ledger may no
-// longer describe the range. A scan uses it to compute the offsets and leader epochs that clients saw for the range's batches.
+// clientRange is a range of the broker's log that clients wrote, either after a failover or before Lockstep managed the topic. A truncation
+// can remove such a range from the ledger. With a clientRange, the search for diverged records can still compute the offsets and leader
+// epochs that clients saw for the range's batches.
 type clientRange struct {
 	start   int64 // the broker's offset
 	o       epoch.Opening
-	end     int64 // the broker's offset, or 0 if the end must be derived from the ledger's spans
+	end     int64 // end is the broker's offset at which the range ends, or 0 if that is unknown (see beyondClientRange).
 	adopted bool
 }
 
 // newScan returns a scan that begins at the start of a partition's log at the broker. failovers are the stored descriptions of the
 // partition's failovers. If compacted is set, the scan tolerates gaps, because the log cleaner may have removed batches.
 func newScan(r *ledger.PartitionState, failovers []*restore.Failover, compacted bool) *scan {
-	// Ignore the log start offset. The ledger has dropped the leader epochs below it, so deleted batches that clients once wrote would
-	// otherwise look truncated.
+	// Treat the log as if it began at offset 0. The ledger has dropped the leader epochs below the real log start offset. With that start,
+	// clients' batches below it would look truncated, although they were only deleted.
 	whole := r.Log
 	whole.Start = 0
 	s := &scan{
 		scanResult: &scanResult{log: &whole, start: r.Log.Start, compacted: compacted, history: newVisibleHistory(r, failovers)},
 		failovers:  failovers, open: map[int64][]int{},
 	}
-	// If a failback has taken this topic over, the log has a Lineage (the id of its history). The log may then begin with batches from
-	// before the takeover, when clients saw the brokers' offsets. The ledger may no longer describe these batches. Without a clientRange,
-	// they would be mistaken for direct writes at the brokers.
+	// The log may begin with batches that clients wrote before Lockstep managed the topic. That needs a failback into the existing topic,
+	// and a failback sets Lineage. The ledger may no longer describe these batches. So treat the beginning of the log as clients' writes at
+	// the broker's own offsets. Otherwise the batches would be mistaken for writes that bypassed Lockstep during mirroring.
 	if all := whole.Spans; len(all) > 0 && r.Lineage != "" && mayHaveAdopted(&all[0]) {
 		s.clientRange = &clientRange{adopted: true}
 	}
 	return s
 }
 
-// mayHaveAdopted reports whether a log may have batches from before Lockstep took the topic over. first is the log's first span (range) in
-// the ledger.
+// mayHaveAdopted reports whether a log may have batches that clients wrote before Lockstep managed the topic. The ledger describes a log as
+// a list of offset ranges, and first is the oldest of them.
 func mayHaveAdopted(first *epoch.Span) bool {
 	switch {
 	case first.PStart > 0:
 		return true // The first range begins above the broker's offset 0, so older batches may precede it.
 	case first.PEnd == 0:
-		return true // The first range has no visible batches, so all batches in it may be from before the takeover.
+		// The first range is empty, and only hides the batches at the beginning of the log. These may be from before Lockstep managed the
+		// topic.
+		return true
 	}
 	// After a failover, the proxy adds a positive number (Bump) to the leader epochs of clients' writes. So a range of clients' writes with
 	// a Bump of 0 is from before Lockstep took the topic over.
@@ -109,7 +116,8 @@ func mayHaveAdopted(first *epoch.Span) bool {
 func header(b protocol.Batch) epoch.Batch {
 	h := logread.Header(b)
 	if h.VCount == 0 {
-		h.VCount, _ = protocol.VirtualCount(b) // after an error, VCount is 0, and the header's count applies
+		// After an error, VCount stays 0, and the batch's own number of offsets is used instead.
+		h.VCount, _ = protocol.VirtualCount(b)
 	}
 	return h
 }
@@ -136,7 +144,8 @@ func (s *scan) addBatch(b protocol.Batch) {
 		return
 	case (h.P < s.firstSpanStart() || len(s.log.Spans) == 0) && fill.Is(b): // a broker's crash can bring deleted filler back
 		return
-	case len(s.log.Spans) == 0: // the mirror has not taken the log over yet, so the source may have all its records
+	case len(s.log.Spans) == 0:
+		// The mirror has not compared this log with the source's yet. So it is unknown whether the source lacks any of these records.
 		s.incomplete = ErrNotCompared
 		return
 	case v == epoch.Invalid:
@@ -146,7 +155,8 @@ func (s *scan) addBatch(b protocol.Batch) {
 		s.visible.endRun()
 		return
 	case v == epoch.Live && s.clientRange.endsAtVisibleBatch():
-		// The ledger describes this batch, so the clientRange has ended. Its offsets must not be applied to later batches.
+		// A visible batch shows that the scan has left the truncated writes of clients. Later batches must not get their offsets from that
+		// range.
 		s.clientRange = nil
 	}
 	d := s.locateBatch(h, pl, v == epoch.Live)
@@ -169,8 +179,8 @@ func (s *scan) addBatch(b protocol.Batch) {
 	}
 }
 
-// endsAtVisibleBatch reports whether the next visible batch ends the range. That is so if the range began at a failover, and its end is not
-// known. z may be nil.
+// endsAtVisibleBatch reports whether a scan should assume that z, a range of clients' writes, ends at the next visible batch. It should if
+// z began at a failover, and no end is stored for z. z may be nil.
 func (z *clientRange) endsAtVisibleBatch() bool { return z != nil && z.end == 0 && !z.adopted }
 
 // willBecomeVisible reports whether a batch is hidden only because the mirror has not made it visible yet. Such a batch was not truncated,
@@ -199,7 +209,8 @@ func willBecomeVisible(r *ledger.PartitionState, h epoch.Batch) bool {
 	return r.Shadow != nil && r.Shadow.Log.HasGeneration(h.Gen)
 }
 
-// firstSpanStart returns the broker's offset at which the first span (range of the log) in the ledger begins, or 0 if there is no span.
+// firstSpanStart returns the broker's offset from which the ledger describes the partition's log. It returns 0 if the ledger describes no
+// part of the log.
 func (s *scan) firstSpanStart() int64 {
 	if len(s.log.Spans) == 0 {
 		return 0
@@ -223,7 +234,8 @@ func (s *scan) enterClientRange(p int64) {
 	}
 }
 
-// readOpeningBatch sets s.clientRange from the hidden batch that earlier releases wrote at a failover, to mark where clients' writes begin.
+// readOpeningBatch decodes a hidden batch that earlier releases wrote at each failover. The batch marks where clients' writes begin, and
+// readOpeningBatch stores that position in s.clientRange.
 func (s *scan) readOpeningBatch(b protocol.Batch) {
 	s.visible.endRun()
 	err := protocol.Records(b, func(r protocol.RecordView) bool {
@@ -244,12 +256,14 @@ func (s *scan) locateBatch(h epoch.Batch, pl epoch.Placed, visible bool) hiddenB
 	switch {
 	case h.Stamped:
 		if s.clientRange != nil && (s.clientRange.adopted || isNewerGeneration(h.Gen, s.clientRange.o.Gen)) {
-			s.clientRange = nil // a batch from a later period of mirroring ends the range that clients wrote
+			// The mirror wrote this batch after a failback, so the clients' writes that preceded the failback end here.
+			s.clientRange = nil
 		}
 		d.batchPosition = batchPosition{h.V, pl.VEnd, h.Epoch, Mirrored}
 		if !d.earlier && pl.Span >= 0 {
-			// pl.Span is -1 for a batch outside all spans (ranges of the log). A batch inside a span may still belong to a log that has
-			// since been replaced. Its generation number is then older than the first span's number.
+			// The batch lies in a range of the log that the ledger describes. It may still have been written before the mirror last began
+			// the copy anew. The counter in the batch's header (Gen) shows that: it is then older than the counter of the ledger's first
+			// range.
 			d.earlier = s.log.Spans[0].Kind == epoch.Mirrored && isNewerGeneration(s.log.Spans[0].Gen, h.Gen)
 		}
 	case s.ofNativeSpan(pl, visible, inClientRange):
@@ -265,28 +279,31 @@ func (s *scan) locateBatch(h epoch.Batch, pl epoch.Placed, visible bool) hiddenB
 	return d
 }
 
-// ofNativeSpan reports whether a batch that clients wrote lies in a native span, which is a range of clients' writes that the ledger still
-// describes. If so, pl has the offsets at which clients saw the batch.
+// ofNativeSpan reports whether the ledger gives the right offsets for a batch that clients wrote. If so, pl has the offsets at which
+// clients saw the batch. The ledger can be wrong for a hidden batch, because a truncation removes ranges of the log from the ledger.
 func (s *scan) ofNativeSpan(pl epoch.Placed, visible, inClientRange bool) bool {
 	switch {
 	case pl.Span < 0 || s.log.Spans[pl.Span].Kind != epoch.Native || pl.V < 0:
 		return false // No native span gives the batch an offset.
 	case visible || !inClientRange:
-		return true // Clients still see the batch at these offsets, or no clientRange gives it other offsets.
+		// Either clients still see the batch at these offsets, or no failover is known that would give the batch other offsets.
+		return true
 	}
-	// A truncation removes later spans from the ledger, so their batches seem to lie in the native span before them. So use the span's
-	// offsets only if the span began after s.clientRange.
+	// The batch is hidden, and there are two candidates for its offsets: a range of the log in the ledger, and s.clientRange, which comes
+	// from a past failover. Use the range that began later. If the ledger's range is the older one, the batch only seems to lie in it,
+	// because a truncation has removed the batch's own range from the ledger.
 	return s.clientRange.start < s.log.Spans[pl.Span].PStart
 }
 
-// beyondClientRange reports whether the broker's offset p lies after the end of s.clientRange. If that end is unknown, the range ends where
-// the ledger's next span begins.
+// beyondClientRange reports whether the broker's offset p lies after the range of clients' writes that the scan is reading (s.clientRange).
+// If that range's end is unknown, it ends where the first later range in the ledger begins.
 func (s *scan) beyondClientRange(p int64) bool {
 	if s.clientRange.end > 0 {
 		return p >= s.clientRange.end
 	}
 	i := s.log.SpanAtP(p)
-	for i >= 0 && s.log.Spans[i].PEnd == s.log.Spans[i].PStart { // skip empty spans, which a failover places over truncated batches
+	for i >= 0 && s.log.Spans[i].PEnd == s.log.Spans[i].PStart {
+		// Skip the ledger's ranges that have no visible batches. A failover adds such a range only to keep truncated batches hidden.
 		i--
 	}
 	return i >= 0 && s.log.Spans[i].PStart > s.clientRange.start
@@ -298,8 +315,8 @@ func isNewerGeneration(a, b int16) bool {
 	return d > 0 && d < 0x4000
 }
 
-// endTransaction applies the transaction marker b to the hidden batches of its transaction. The log cleaner empties a marker only when none
-// of the transaction's records is left.
+// endTransaction applies the transaction marker b to the hidden batches of its transaction. A marker that the log cleaner has emptied
+// doesn't count as a commit. That loses nothing, because the cleaner empties a marker only when none of the transaction's records is left.
 func (s *scan) endTransaction(b protocol.Batch, at batchPosition) {
 	if b.IsCommitMarker() {
 		for _, i := range s.open[b.ProducerID()] {

@@ -23,7 +23,8 @@ type scanResult struct {
 	hidden    []hiddenBatch
 	history   *visibleHistory
 	unknown   int // the number of batches for which the offsets that clients saw are unknown
-	// onSource reports whether the source has a record. It is nil if the partition is STOPPED, and so follows no source.
+	// onSource reports whether the source has the given record. The field is nil for a STOPPED partition, which no longer copies from a
+	// source.
 	onSource   func(context.Context, recordIdentity) (bool, error)
 	incomplete error // the reason why some records could not be checked, and are left out
 }
@@ -41,14 +42,16 @@ type recordIdentity struct {
 	content writeback.Content
 }
 
-// each calls its callback for every diverged record, in the order of the broker's log. A hidden record has diverged unless the visible log
-// has the same record, or provably had it until retention or compaction removed it.
+// each passes every diverged record to a callback, in the order of the broker's log. Lockstep truncates diverged records by hiding them, so
+// the method examines the hidden records. It skips a hidden record if clients can read the same record. It also skips the record if clients
+// provably could read it until retention or compaction removed it.
 func (f *scanResult) each(ctx context.Context, physical writeback.Log, each func(Record) error) error {
 	seen := map[recordIdentity]bool{}
 	records := func(d *hiddenBatch, b protocol.Batch) error {
 		var commit int64
 		if d.marker != nil {
-			// If the marker lies beyond the range that the ledger describes, marker.v is only the broker's offset, and may be too low.
+			// The commit marker must lie after the batch. If the ledger doesn't say at which offset clients saw the marker, marker.v is the
+			// broker's offset instead, which may be lower than the batch's end.
 			commit = max(d.marker.v, d.vEnd)
 		}
 		return eachRestoredRecord(b, d.v, d.epoch, commit, func(r writeback.Record) error {
@@ -89,15 +92,17 @@ func (f *scanResult) each(ctx context.Context, physical writeback.Log, each func
 	return nil
 }
 
-// provenMissing reports whether there is evidence that the cluster in use lacks a record. The caller has checked that the record is not
-// visible on this cluster.
+// provenMissing reports whether there is evidence that the cluster which the clients use lacks a record. That cluster is the scanned one if
+// the partition is STOPPED, and the source otherwise. The caller has checked that the record is not visible on the scanned cluster.
 func (f *scanResult) provenMissing(ctx context.Context, d *hiddenBatch, id recordIdentity) bool {
 	switch {
 	case f.onSource == nil: // this cluster is the cluster in use
 		return true
 	case d.origin == Direct: // the record has never been on another cluster
 		return true
-	case id.v < f.visible.end(): // the mirror has already copied the source's log beyond this offset
+	case id.v < f.visible.end():
+		// The mirror has already copied the source's log beyond this offset. If the source had the record, the record would be visible
+		// here.
 		return true
 	case f.truncatedAsUnshared(d, id.v):
 		return true
@@ -122,22 +127,24 @@ func (f *scanResult) truncatedAsUnshared(d *hiddenBatch, v int64) bool {
 		// The record was not written by a client on this cluster (Native), or it belongs to a log that was replaced as a whole (earlier).
 		return false
 	}
-	// truncation describes the latest failback, or is nil if unknown. Both clusters had the same records below truncation.Same. The
-	// failback has truncated such records only to remove a whole transaction.
+	// The latest failback has truncated the log. From truncation.Same on, it did so because the source lacks the records. Below that
+	// offset, both clusters had the same records, which were truncated only to remove a whole transaction. truncation is nil if the
+	// failback's range is unknown.
 	return truncation != nil && v >= truncation.Same
 }
 
-// removedByCleanup reports whether clients could read the record at offset v in another batch, until retention or compaction removed it.
-// The hidden batch d then holds only a duplicate, which has not diverged.
+// removedByCleanup reports whether the record at offset v of the hidden batch d is only a duplicate, whose visible original retention or
+// compaction has removed. Such a record has not diverged.
 func (f *scanResult) removedByCleanup(d *hiddenBatch, v int64) bool {
 	// Retention has deleted the offset if it lies below the log start offset, or before the first visible batch.
 	trimmed := v < f.start || (len(f.visible.runs) > 0 && v < f.visible.runs[0].v)
-	// The leader epochs must also prove that the visible log once had this very record.
+	// That cleanup may have removed the offset is not enough. Clients must also have been able to read this offset in the batch's leader
+	// epoch, because only then was it the same record.
 	return (f.compacted || trimmed) && f.history.hadRecord(d, v)
 }
 
-// eachRestoredRecord gives a batch from the broker the base offset v and the leader epoch e that clients saw, and calls f for each of its
-// records.
+// eachRestoredRecord calls f for each record of a batch that was read from the broker. It first sets the batch's base offset to v and its
+// leader epoch to e, which are the values that clients saw.
 func eachRestoredRecord(b protocol.Batch, v int64, e int32, commit int64, f func(writeback.Record) error) (err error) {
 	p := b.BaseOffset()
 	b, _, err = logread.Restore(protocol.NewRecoder(protocol.DefaultMaxOut), b, v, e) // an export doesn't include the timestamp type

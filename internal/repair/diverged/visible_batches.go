@@ -13,7 +13,8 @@ import (
 // record at the same offset. Records are fetched again on demand, so the index needs little memory even for a long log.
 type visibleIndex struct {
 	runs []batchRun
-	open bool // the next visible batch may be added to the last run
+	// open means that the next visible batch may be added to the last element of runs, because no hidden batch has come in between.
+	open bool
 
 	loaded   *batchRun
 	contents map[int64]writeback.Content // the records of the loaded run, by the offset that clients see

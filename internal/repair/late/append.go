@@ -21,10 +21,12 @@ import (
 type AppendOptions struct {
 	// AllowCompacted allows appending to compacted topics, in which a diverged record may replace a newer record with the same key.
 	AllowCompacted bool
-	// Named are the topics that the operator has given by name. A topic that was never mirrored gets diverged records only if it is in Named.
+	// Named lists the topics that the operator has given by name. A topic may exist on both clusters although it was never mirrored, and
+	// the two may be unrelated. So the source's records are appended to such a topic only if it is in Named.
 	Named []string
 	Wait  writeback.Wait // waits for producers' retries
-	// Done is called for each range that could be read, with the number of records that are committed.
+	// Done is called for each partition whose diverged records could be read. records is the number of records that this run has appended
+	// and committed on the destination.
 	Done func(g Range, records int64)
 }
 
@@ -74,7 +76,8 @@ func (s *Source) Append(ctx context.Context, a AppendOptions) (bad []Range, _ er
 	for _, linked := range groupByTransactions(ranges, units.Linked()) {
 		for _, g := range linked {
 			if why := a.checkTarget(g, targets[g.Topic]); why != nil && !g.empty() {
-				// Report the problem only if the range has a record to append. Transaction markers and aborted records don't count.
+				// The destination's topic can't take these records. Fail the partition only if it really has a record to append.
+				// Transaction markers and aborted records don't count.
 				g.Err = g.eachMissing(ctx, s.View, func(writeback.Record) error { return why })
 				g.refused = true
 			} else if g.scan != nil && g.scan.destination != nil {
@@ -106,8 +109,8 @@ func (g *Range) eachMissing(ctx context.Context, view *ledger.View, f func(write
 	})
 }
 
-// groupByTransactions puts ranges into the same group if a transaction has records in both. Apart from that, it keeps the order of the
-// ranges.
+// groupByTransactions groups the partitions' ranges of diverged records. Two ranges are in the same group if one transaction has records in
+// both. Apart from that, the ranges keep their order.
 func groupByTransactions(ranges []*Range, linked [][]partkey.Key) (all [][]*Range) {
 	parent := map[partkey.Key]partkey.Key{}
 	root := func(k partkey.Key) partkey.Key {
@@ -135,7 +138,7 @@ func groupByTransactions(ranges []*Range, linked [][]partkey.Key) (all [][]*Rang
 	return all
 }
 
-// targetsOf describes the destination's topics for which the source may have diverged records.
+// targetsOf looks up, on the destination, each topic whose range of diverged records is not empty.
 func targetsOf(ctx context.Context, cl *kgo.Client, ranges []*Range) (map[string]targetTopic, error) {
 	out := map[string]targetTopic{}
 	for _, g := range ranges {

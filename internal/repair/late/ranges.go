@@ -24,11 +24,12 @@ import (
 )
 
 // gainedNote holds how far the diverged records of a never mirrored partition have been appended. The source got such a partition after a
-// failover. No failover identifies the partition, so the note's id ends in the source's topic id.
+// failover. The note for a mirrored partition contains the failover's time, which shows whether the note is current. This partition has no
+// failover, so the note's id ends in the source's topic id instead.
 var gainedNote = ledger.Declare[latenote.Appended]("late-gained", ledger.PerTopic, "4ed9678")
 
-// sourceSnapshot holds the metadata, the log offsets and the ledger of the former source cluster, as read at one time. The ranges of late
-// records are computed from it.
+// sourceSnapshot holds the metadata, the log offsets and the ledger of the former source cluster, as read at one time. It is used to
+// compute at which offsets that cluster has diverged records.
 type sourceSnapshot struct {
 	meta           kadm.Metadata
 	start, high    offsetMap
@@ -84,7 +85,8 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	return slices.DeleteFunc(out, func(g Range) bool { return !s.Partition(g.Partition) }), nil
 }
 
-// chooseTopics returns the topics that may have diverged records, and the STOPPED partitions that have a leader on the source.
+// chooseTopics returns two lists. The first has the topics to search for diverged records. The second has the STOPPED partitions that have
+// a leader on the source.
 func (s *Source) chooseTopics(
 	ctx context.Context,
 	cl *kgo.Client,
@@ -99,9 +101,10 @@ func (s *Source) chooseTopics(
 		case s.View.HasTopic(name):
 			// The topic was mirrored to this cluster. It has diverged records only if it has failed over, and then it is already in topics.
 		case retired:
-			// Clients have deleted the topic on this cluster, so its records on the source are not late.
+			// Clients have deleted the topic on this cluster, so its records on the source don't count as diverged.
 		case s.Topic(name) && s.Mirrors(name, t.IsInternal):
-			// The command selects the topic, and the mirror would have copied it, but it was never mirrored. All its records are late.
+			// The operator has selected the topic, and the mirror's configuration includes it, but it was never mirrored. So all its
+			// records have diverged.
 			topics = append(topics, name)
 		}
 	}
@@ -129,17 +132,17 @@ func listOffsets(ctx context.Context, p *ask.Snapshot, topics []string, which lo
 	return maps.Collect(p.Offsets(ctx, which, p.Keys(topics...)).Known())
 }
 
-// rangesOf returns a range for each failed-over partition of a topic, which stopped lists. It adds a range for each partition of the source
-// that was never mirrored to this cluster.
+// rangesOf returns the offset range of the diverged records for each partition of a topic. It covers the failed-over partitions, whose
+// states are passed in, and the source's partitions that were never mirrored to this cluster.
 func (s *Source) rangesOf(l *sourceSnapshot, topic string, stopped []*ledger.PartitionState) (out []Range) {
 	for _, r := range stopped {
 		out = append(out, s.stoppedRange(l, r))
 	}
 	t := l.meta.Topics[topic]
 	rulesOutGains := func(g Range) bool {
-		// A failed-over partition can rule out diverged records in the topic's never mirrored partitions. If the source has failed back, these
-		// partitions hold copies of the destination's records. An error may apply to them too, unless it only says that one partition's
-		// leader doesn't respond.
+		// g is the result for a failed-over partition. In two cases, it shows that the topic's never mirrored partitions must be skipped.
+		// If the source has failed back, they hold copies of the destination's records. If g has an error, that error may concern the whole
+		// topic, unless it only says that g's leader doesn't respond.
 		return g.FailedBack || (g.Err != nil && !errors.Is(g.Err, errNoResponse))
 	}
 	if t.Err != nil || s.mirrorsFromDestination(l, topic) || slices.ContainsFunc(out, rulesOutGains) {
@@ -152,7 +155,9 @@ func (s *Source) rangesOf(l *sourceSnapshot, topic string, stopped []*ledger.Par
 			g.state = stopped[0]
 		case p == nil:
 		case p.Record != nil && p.Record.State == epoch.StateStopped && !latenote.Stopped(p.Record):
-			g.state = p.Record // the partition was added on this cluster too, or failed over before anything was mirrored
+			// The partition is STOPPED, but has no mirrored records. It was added on both clusters after the failover, or it failed over
+			// before anything was mirrored. So treat it as never mirrored.
+			g.state = p.Record
 		default:
 			continue
 		}
@@ -172,9 +177,10 @@ func (s *Source) rangesOf(l *sourceSnapshot, topic string, stopped []*ledger.Par
 	return out
 }
 
-// excludeOwnRecords adjusts the range of a partition that was never mirrored to the destination. The source may have mirrored this
-// partition's records from the destination. Such records are not late, and appending them would duplicate them. self is the destination's
-// cluster id. theirs is the partition's entry in the source's ledger, or nil.
+// excludeOwnRecords removes the destination's own records from g, a partition's range of diverged records on the source. It is for a
+// partition that was never mirrored to the destination. A failback may have mirrored that partition in the opposite direction, and
+// appending those records would duplicate them. self is the destination's cluster id. theirs is the partition's entry in the source's
+// ledger, or nil.
 func (g *Range) excludeOwnRecords(self string, theirs *ledger.Partition) {
 	if g.state == nil {
 		return // This cluster's ledger has no STOPPED partition of the topic.
@@ -193,8 +199,8 @@ func (g *Range) excludeOwnRecords(self string, theirs *ledger.Partition) {
 	}
 }
 
-// mirrorsFromDestination reports whether the source's topic may be a copy of the destination's topic. Its records then came from the
-// destination.
+// mirrorsFromDestination reports whether the former source may have got a topic by mirroring it from the destination, as after a failback.
+// The topic's records on the former source have then not diverged.
 func (s *Source) mirrorsFromDestination(l *sourceSnapshot, topic string) (copies bool) {
 	if l.ledger == nil || s.View.HasTopic(topic) {
 		return false
@@ -209,7 +215,8 @@ func (s *Source) mirrorsFromDestination(l *sourceSnapshot, topic string) (copies
 // clusters.
 func mayCopyFrom(p *ledger.Partition, cluster string) bool {
 	if p.Record == nil {
-		// The ledger entry can't be read, so assume a copy. Otherwise this cluster's own records might be appended again as diverged records.
+		// The ledger entry can't be read, so assume that the partition was mirrored from that cluster. Otherwise `lockstep late append`
+		// might take the cluster's own records for diverged records, and write them a second time.
 		return true
 	}
 	return p.Record.SourceCluster == cluster || slices.Contains(p.Record.Path, cluster)
@@ -236,10 +243,12 @@ func (s *Source) stoppedRange(l *sourceSnapshot, r *ledger.PartitionState) Range
 		g.Err = fmt.Errorf("source.bootstrap leads to cluster %s, but the partition was mirrored from %s", l.meta.Cluster, r.SourceCluster)
 	case latenote.SeenOf(s.View, r).FailedBack, l.ledger != nil && latenote.FailedBack(s.Self, r, l.ledger.Partition(r.Topic, r.Partition)):
 		g.FailedBack = true
-	case s.View.WritesBlocked(s.View.Partition(r.Topic, r.Partition)): // clients may still use the source, so its newer records are not late
+	case s.View.WritesBlocked(s.View.Partition(r.Topic, r.Partition)):
+		// Clients may still use the source, so its newer records don't count as diverged.
 		g.Err = errSourceInUse
 	case unread != nil:
-		// The note can't be read. It may say that the source has failed back, and now holds copies of the destination's records.
+		// The ledger's note about this partition's diverged records can't be read. So it is unknown whether the source has failed back. If
+		// it has, the source's newer records are copies of the destination's.
 		g.Err = unread
 	case errors.Is(t.Err, kerr.UnknownTopicOrPartition):
 		g.Deleted = true
@@ -257,8 +266,9 @@ func (s *Source) stoppedRange(l *sourceSnapshot, r *ledger.PartitionState) Range
 	return g
 }
 
-// setOffsets sets the range's offsets, or its Err if they can't be determined. e is a leader epoch that the source had before any late
-// record was appended.
+// setOffsets sets the source's offsets between which the partition has diverged records, or sets g.Err if they can't be determined. e is a
+// leader epoch that the source had before any of these records was appended to the destination. If the source still has that epoch, the
+// records that are already appended are left out.
 func (g *Range) setOffsets(l *sourceSnapshot, e int32) {
 	done, err := g.readProgress()
 	g.Err = err
@@ -278,8 +288,8 @@ func (g *Range) setOffsets(l *sourceSnapshot, e int32) {
 	for _, t := range g.openTxns {
 		from = min(from, t.First)
 	}
-	// If the source's leader epoch is unchanged, skip the offsets that are already appended. Otherwise a new leader may have lost these
-	// records, and reused their offsets. Each record must then be checked by itself.
+	// An earlier run has appended the source's records below done.Next to the destination. Skip them only if the source's leader epoch is
+	// still e. Otherwise a new leader may have lost those records, and reused their offsets. Each record must then be checked by itself.
 	g.leaderEpoch = l.meta.Topics[g.Topic].Partitions[g.Partition].LeaderEpoch
 	if g.leaderEpoch == e {
 		from = max(from, done.Next)
@@ -290,10 +300,12 @@ func (g *Range) setOffsets(l *sourceSnapshot, e int32) {
 	g.Gone = max(start-max(g.divergeOffset, done.Next), 0)
 }
 
-// walk prepares each selected range for reading, and calls f for it. It returns the ranges that have an error.
+// walk prepares each selected partition's range of diverged records for reading, and calls f for it. It returns the ranges that have an
+// error.
 //
 // If the preparation or f fails, the topic's remaining ranges get an error too, and walk continues with the other topics. Before it
-// continues, walk queries both clusters again, so that it ends soon if a cluster has become unreachable.
+// continues, walk queries both clusters again, and gives up if either doesn't respond. Otherwise each remaining topic would wait for its
+// own timeout.
 func (s *Source) walk(ctx context.Context, c clients, f func(*Range) error) (bad []Range, _ error) {
 	seen := map[string]bool{}
 	failed := map[string]error{}

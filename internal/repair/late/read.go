@@ -32,7 +32,7 @@ type Range struct {
 	Err error
 	// Deleted reports that the source no longer has the topic. The range is empty then.
 	Deleted bool
-	// NeverMirrored reports that the partition was never mirrored, so all its records are late.
+	// NeverMirrored reports that the partition was never mirrored, so all its records on the source have diverged.
 	NeverMirrored bool
 
 	From, To int64 // To is the source's high watermark
@@ -48,12 +48,14 @@ type Range struct {
 	// FailedBack reports that the source has failed back, and now copies the destination. The range is empty then.
 	FailedBack bool
 
-	// divergeOffset is the offset from which the source's log differs from the copy. Below it, only the records of openTxns are late.
+	// divergeOffset is the offset from which the source's log differs from the copy. Below it, the copy lacks only the transactions in
+	// openTxns.
 	divergeOffset int64
 	openTxns      []epoch.Txn // the transactions that the failover left out because they were open
 	// leaderEpoch is the source's leader epoch at the time when From and To were set, or -1 if the source reports none.
 	leaderEpoch int32
-	// state is the ledger state of the partition that must stay STOPPED during an append. It is nil for a topic that is not in the ledger.
+	// state is the destination partition's state in the ledger. Records are appended only while that partition stays STOPPED. state is nil
+	// for a topic that is not in the ledger.
 	state *ledger.PartitionState
 	// readProgress reads the ledger note that says how far the records have been appended. progressNote returns a new such note.
 	readProgress func() (latenote.Appended, error)
@@ -70,7 +72,7 @@ type Source struct {
 	Client, Destination []kgo.Opt
 	Self                string       // the destination's cluster id
 	View                *ledger.View // the destination's ledger
-	// Mirrors reports whether the mirror's configuration selects a topic.
+	// Mirrors is a function that reports whether the mirror's configuration selects a topic.
 	Mirrors func(topic string, internal bool) bool
 	// Topic and Partition report whether the operator has selected a topic or a partition.
 	Topic     func(name string) bool

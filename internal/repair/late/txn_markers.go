@@ -14,9 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A range is read up to the high watermark, and its transaction markers show which records are committed. A read_committed consumer would
-// not do, because it stops at the first open transaction. It would get only a part of the transactions that overlap the open transaction,
-// and none of the later committed records.
+// The former source's diverged records are read up to the high watermark, and the transaction markers show which records are committed. A
+// read_committed consumer would not do, because it stops at the first open transaction. It would miss all later committed records, even the
+// second half of a committed transaction that began before the open one.
 
 // rangeScan is the result of the first pass over a range of diverged records: the transaction markers in the range, and the records that
 // producers have sent again. The second pass uses it to decide which records to append.
@@ -56,7 +56,7 @@ func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Writt
 			return nil // The batch begins before the range, and this record lies outside the range.
 		}
 		if r.Offset < g.divergeOffset && !wasOpen {
-			return nil // The record was mirrored before the failover, so it is not late.
+			return nil // The record was mirrored before the failover, so it has not diverged.
 		}
 		r.Topic = g.Topic
 		r.Partition = g.Partition
@@ -70,8 +70,9 @@ func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Writt
 
 var errChanged = errors.New("the source's log got a new leader epoch while it was read, by an election or a failback: run the command again")
 
-// batches calls f for each batch of the range. It fails if a batch has a later leader epoch than the source had when the range was
-// determined. Such a batch has replaced the original records, and after a failback it is a copy of the destination's own records.
+// batches calls f for each of the source's batches between g.From and g.To. It fails at a batch whose leader epoch is later than the
+// source's epoch at the time when these offsets were read. Such a batch was written since, so it has replaced the original records. After a
+// failback, it would even be a copy of the destination's own records.
 func (g *Range) batches(ctx context.Context, f func(protocol.Batch) error) error {
 	return g.scan.source.Batches(ctx, g.From, g.To, func(b protocol.Batch) error {
 		if g.leaderEpoch >= 0 && b.PartitionLeaderEpoch() > g.leaderEpoch {
@@ -81,7 +82,9 @@ func (g *Range) batches(ctx context.Context, f func(protocol.Batch) error) error
 	})
 }
 
-// scanSource reads the range to collect its transaction markers, and the records that producers may have sent again. It sets Undecided.
+// scanSource reads a partition's diverged records from the source, to collect their transaction markers. It also collects the records of
+// idempotent producers, which these producers may have sent again to the destination. It counts the offsets of open transactions in
+// g.Undecided.
 func (g *Range) scanSource(ctx context.Context, source writeback.Log, written *writeback.Written) error {
 	g.scan = &rangeScan{source: source, markers: map[int64][]txnMarker{}, decidedBelow: g.To}
 	type open struct{ first, offsets int64 }
@@ -120,9 +123,10 @@ func (g *Range) scanSource(ctx context.Context, source writeback.Log, written *w
 type recordStatus uint8
 
 const (
-	missing     recordStatus = iota
-	sentAgain                // the record's producer has sent it again, to the destination
-	writtenBack              // an earlier append or import has handled the record
+	missing   recordStatus = iota
+	sentAgain              // the record's producer has sent it again, to the destination
+	// An earlier `lockstep late append` or `lockstep diverged import` has written the record, or has found that the destination has it.
+	writtenBack
 )
 
 // each calls f for each committed record of the range, in order. The range must have been prepared with prepareRange.
@@ -155,8 +159,9 @@ func (g *Range) each(ctx context.Context, written *writeback.Written, f func(wri
 	})
 }
 
-// prepareRange makes the first pass over a range, and searches the destination for producers' retries. destMeta is the destination's
-// metadata.
+// prepareRange collects what is needed to decide which of a partition's diverged records to append. It reads their transaction markers from
+// the source. It then searches the destination for records that their producers have sent again, because appending those would duplicate
+// them. destMeta is the destination's metadata.
 func (s *Source) prepareRange(ctx context.Context, c clients, destMeta kadm.Metadata, g *Range) error {
 	if g.From >= g.To {
 		return nil
@@ -171,8 +176,8 @@ func (s *Source) prepareRange(ctx context.Context, c clients, destMeta kadm.Meta
 	return s.searchRetries(ctx, g)
 }
 
-// searchRetries searches the destination for records of the range that their producers have sent again. The range must have been scanned,
-// and the destination must have the partition.
+// searchRetries finds out which of a partition's diverged records their producers have sent again to the destination. scanSource must have
+// been called for g, and the destination must have the partition.
 func (s *Source) searchRetries(ctx context.Context, g *Range) error {
 	var l *epoch.Log
 	if p := s.View.Partition(g.Topic, g.Partition); p != nil && p.Record != nil {

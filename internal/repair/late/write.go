@@ -69,8 +69,9 @@ func (a *appender) appendLinked(ctx context.Context, all []*Range) error {
 	return ctx.Err()
 }
 
-// prepare creates the writer if there is none. After an error, it first queries the source too, so that the run ends soon if either cluster
-// has become unreachable.
+// prepare creates the writer if there is none. If the previous write has failed, prepare first checks that the source still responds.
+// Creating the writer checks the destination. An error from either check ends the run, so the run doesn't go on with an unreachable
+// cluster.
 func (a *appender) prepare(ctx context.Context) (err error) {
 	switch {
 	case a.w != nil:
@@ -94,8 +95,8 @@ type rangeProgress struct {
 	next, records, sentAgain int64
 }
 
-// write appends the ranges one after the other. Each transaction also stores the ranges' progress in the ledger. After an error, write
-// returns the index of the range that it was appending.
+// write appends the diverged records of several partitions to the destination, one partition after the other. Each transaction also stores
+// the progress in the ledger. After an error, write returns the index of the partition that it was appending.
 func (a *appender) write(ctx context.Context, all []*Range) (at int, err error) {
 	var open []*rangeProgress
 	for i, g := range all {

@@ -1,6 +1,6 @@
 // Package latenote defines the ledger notes about diverged records. These are records that the former source has, and that a STOPPED
-// partition lacks. The instance that mirrored the partition stores the offset at which the diverged records end. `lockstep late` stores how
-// far it has appended them.
+// partition lacks. The instance that mirrored the partition stores the offset at which the diverged records end. The command `lockstep late
+// append` writes these records to the STOPPED partition, and stores its progress.
 package latenote
 
 import (
@@ -16,9 +16,9 @@ import (
 
 // There are two separate notes so that each has only one writer, and no writer can overwrite the other's updates.
 var (
-	// SeenNote holds how far the source has been written to after a failover.
+	// SeenNote holds where the former source's log ends after a failover.
 	SeenNote = ledger.Declare[Seen]("late", ledger.PerPartition, "9fd705b")
-	// AppendedNote holds how far diverged records have been appended.
+	// AppendedNote holds how far diverged records have been appended to the destination.
 	AppendedNote = ledger.Declare[Appended]("late-appended", ledger.PerPartition, "9fd705b")
 )
 
@@ -30,12 +30,12 @@ type Seen struct {
 	End        int64     `json:"end"`  // the source's high watermark
 	At         time.Time `json:"at"`   // when End was first observed
 	// FailedBack is set once the former source has failed back, which truncates its diverged records. From then on, its log grows only by
-	// mirrored records, which are not late.
+	// mirrored records, which don't count as diverged.
 	FailedBack bool `json:"over,omitempty"`
 }
 
-// Appended is the ledger note that says how far `lockstep late append` has appended a partition's diverged records. The next run continues
-// from there.
+// Appended is the ledger note with the progress of `lockstep late append` in one partition. That command copies diverged records from the
+// former source to the end of the destination's partition. The next run continues where the note says.
 type Appended struct {
 	FailoverAt time.Time `json:"stop"`
 	Next       int64     `json:"next"` // the source's offset at which the next append continues
@@ -47,9 +47,9 @@ func Stopped(r *ledger.PartitionState) bool {
 	return r != nil && r.State == epoch.StateStopped && r.Left != nil && r.Left.Offset >= 0
 }
 
-// SeenOf returns the last observed range of diverged records for a [Stopped] partition. If the ledger note is missing or unreadable, SeenOf
-// returns the range that was known at the failover. The instance that mirrored the partition then stores a new note if the source's log has
-// grown since.
+// SeenOf returns the last observed range of diverged records for a [Stopped] partition. The range comes from [SeenNote]. If that note is
+// missing or unreadable, SeenOf returns the range that was known at the failover. If the source's log has grown beyond that range, the
+// instance that mirrored the partition will store a new note.
 func SeenOf(v *ledger.View, r *ledger.PartitionState) Seen {
 	if s, _ := SeenNote.Get(v, r.Key()); s != nil && s.FailoverAt.Equal(r.Left.At) {
 		return *s
@@ -57,7 +57,8 @@ func SeenOf(v *ledger.View, r *ledger.PartitionState) Seen {
 	return Seen{FailoverAt: r.Left.At, From: r.Left.Offset, End: max(r.Left.SourceEnd, r.Left.Offset), At: r.Left.Heard}
 }
 
-// AppendedOf returns how far the diverged records of a [Stopped] partition have been appended.
+// AppendedOf returns how far `lockstep late append` has copied a partition's diverged records to the destination. [Stopped] must be true
+// for r.
 func AppendedOf(v *ledger.View, r *ledger.PartitionState) (Appended, error) {
 	if a, err := AppendedNote.Value(v, r.Key()); err != nil || a.FailoverAt.Equal(r.Left.At) {
 		return a, err
@@ -65,8 +66,8 @@ func AppendedOf(v *ledger.View, r *ledger.PartitionState) (Appended, error) {
 	return Appended{FailoverAt: r.Left.At}, nil
 }
 
-// Count says how many diverged records a STOPPED partition has on the former source, and how many of them have been appended. Lockstep
-// reports it to the operator.
+// Count says how many diverged records a STOPPED partition has on the former source, and how many of them `lockstep late append` has copied
+// to the destination. Lockstep reports it to the operator.
 type Count struct {
 	// Offsets counts the offsets that the source has and this cluster lacks. Transaction markers and aborted records have offsets too, so
 	// there may be fewer records.
@@ -76,25 +77,27 @@ type Count struct {
 	Appended  int64     `json:"appended"`      // the number of diverged records that were appended to this cluster
 }
 
-// CountOf returns a partition's count, or nil if no diverged record is known.
+// CountOf counts a partition's diverged records on the former source. It returns nil if no diverged record is known.
 func CountOf(v *ledger.View, r *ledger.PartitionState) *Count {
 	if !Stopped(r) {
 		return nil
 	}
 	s := SeenOf(v, r)
-	a, _ := AppendedOf(v, r) // an unreadable note only makes the count too high
+	// If the note with the append's progress is unreadable, the appended records still count as missing. That only makes the count too
+	// high.
+	a, _ := AppendedOf(v, r)
 	if s.FailedBack {
 		return nil // The source has failed back, which has truncated its diverged records. Its log now grows by copies from this cluster.
 	}
 	if s.End <= s.From && a.Records == 0 {
-		return nil // No diverged record was observed on the source, and none was appended.
+		return nil // No diverged record was observed on the source, and `lockstep late append` has copied none to this cluster.
 	}
 	return &Count{Offsets: max(s.End-max(s.From, a.Next), 0), SourceEnd: max(s.End, a.Next), Seen: s.At, Appended: a.Records}
 }
 
-// FailedBack reports whether a partition's former source has failed back since the partition failed over to the cluster self. That is so if
-// the former source has since mirrored the partition from self. ours is the partition's state in self's ledger. theirs is its entry in the
-// former source's ledger, or nil.
+// FailedBack reports whether a partition's former source has failed back after the partition's failover. That is so if the former source
+// has mirrored the partition from the destination after that failover. The first parameter is the destination's cluster id. ours is the
+// partition's state in the destination's ledger. theirs is its entry in the former source's ledger, or nil.
 func FailedBack(self string, ours *ledger.PartitionState, theirs *ledger.Partition) bool {
 	if theirs == nil || theirs.Record == nil {
 		return false

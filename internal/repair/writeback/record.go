@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Record is a late or diverged Kafka record that is to be appended to the cluster in use. It carries its original offset and leader epoch,
-// and its producer if that is known.
+// Record is a diverged Kafka record that is to be appended to the cluster in use. It carries its original offset and leader epoch, and its
+// producer if that is known.
 type Record struct {
 	*kgo.Record
 	Producer *Producer // nil if the batch doesn't identify the producer

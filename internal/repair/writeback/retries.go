@@ -14,8 +14,9 @@ import (
 )
 
 // Retries searches one partition for records that their producers have sent again after a failover. Producers do that if the former source
-// stored a record but never responded (H19). Lockstep must not append such a record too. The zero value is ready for use. Call Want for
-// every record, then Search, and then Find.
+// stored a record but never responded (H19). When an operator has the former source's diverged records appended to the cluster in use, such
+// a record must be left out, or it would appear twice. The zero value is ready for use. Call Want for every record, then Search, and then
+// Find.
 //
 // A retry has the same producer id, producer epoch and sequence number as the first try, which is also how a broker recognises it. The
 // content must be equal too, because two clusters may assign the same producer id. A transaction's records are never sent again, because
@@ -27,7 +28,7 @@ type Retries struct {
 	// resumed holds the producers from which no more retries can arrive. A producer writes in order. So its retries are over when it
 	// reaches the last sequence number that was passed to Want, or uses a newer producer epoch.
 	resumed map[producerKey]bool
-	epochs  map[int64][]int16 // the epochs of the wanted records' producers, by producer id
+	epochs  map[int64][]int16 // epochs holds, by producer id, the producer epochs of the records whose retries are searched for.
 }
 
 // producerKey is a producer id with a producer epoch. It is the map key by which records are grouped by their producer.
@@ -36,8 +37,9 @@ type producerKey struct {
 	epoch int16
 }
 
-// sequenceRange holds the lowest and highest sequence number, and the newest timestamp, of one producer's records that are to be appended.
-// It limits the search for the producer's retries.
+// sequenceRange holds the lowest and highest sequence number, and the newest timestamp, of one producer's diverged records. Before Lockstep
+// appends diverged records to the cluster in use, it checks whether their producer has already sent them there. Only this range of sequence
+// numbers needs to be checked.
 type sequenceRange struct {
 	first, last int32
 	newest      time.Time // the newest timestamp of the records
@@ -50,8 +52,8 @@ type retryKey struct {
 	sequence int32
 }
 
-// Retry describes a record in the searched log that may be a producer's retry of a late or diverged record, because it has the same
-// producer and sequence number.
+// Retry describes a record that a producer may have sent again after a failover. It has the same producer and sequence number as a diverged
+// record. If the content matches too, the diverged record must not be appended to the cluster in use.
 type Retry struct {
 	Offset  int64
 	Epoch   int32
@@ -59,8 +61,9 @@ type Retry struct {
 	// OnSource means that the retry was found on the mirror's source.
 	OnSource bool
 
-	// anyTime means that timestamps are not compared. It is set if the broker has replaced the producer's timestamp, and the producer id is
-	// known to come from another cluster.
+	// anyTime means that the retry matches the diverged record even if their timestamps differ. It is set if the broker has replaced the
+	// producer's timestamp. The producer id must also be known to come from another cluster, which rules out an unrelated producer with the
+	// same id.
 	anyTime bool
 }
 
@@ -94,8 +97,9 @@ func (x *Retries) Want(r Record) {
 	x.epoch = min(x.epoch, r.LeaderEpoch)
 }
 
-// searchStart returns the first offset, as clients see it, at which l may hold retries. A failover raises the leader epoch, so a retry has
-// a higher epoch than its original record.
+// searchStart returns the first offset at which producers may have sent the diverged records again. l is the partition's offset mapping
+// from the ledger, and the result is in clients' numbering. A failover raises the leader epoch, so a retry has a higher epoch than its
+// original record.
 func (x *Retries) searchStart(l *epoch.Log) int64 {
 	v := l.Open().VStart
 	for _, e := range l.Chain {
@@ -106,8 +110,9 @@ func (x *Retries) searchStart(l *epoch.Log) int64 {
 	return v
 }
 
-// Search searches the visible records that clients have written to a STOPPED partition. physical reads the partition directly from the
-// brokers. l is the partition's offset mapping from the ledger, or nil if it has none.
+// Search looks for producers' retries of the records that were passed to Want. It reads the visible records that clients have written to a
+// STOPPED partition. physical reads the partition directly from the brokers. l is the partition's offset mapping from the ledger, or nil if
+// it has none.
 func (x *Retries) Search(ctx context.Context, physical Log, l *epoch.Log) error {
 	if len(x.wanted) == 0 {
 		return nil
@@ -131,8 +136,9 @@ func (x *Retries) Search(ctx context.Context, physical Log, l *epoch.Log) error 
 	return err
 }
 
-// SearchSource searches the records that clients wrote to the mirror's source, in case the clients have used the source in the meantime.
-// The mirrored copies of these records can't be used, because the mirror overwrites the producer fields in a batch's header.
+// SearchSource is like Search, but looks for producers' retries on the mirror's source. The clients may have used that cluster after the
+// records diverged. The mirrored copies of their writes can't be searched instead, because the mirror overwrites the producer fields in a
+// batch's header.
 func (x *Retries) SearchSource(ctx context.Context, source Log, l *epoch.Log) error {
 	if len(x.wanted) == 0 || l.Open() == nil {
 		return nil
@@ -156,8 +162,9 @@ func (x *Retries) SearchSource(ctx context.Context, source Log, l *epoch.Log) er
 
 var errSearchDone = errors.New("every producer has gone on")
 
-// search collects the possible retries in the offsets [from, to). Producers write in order, so the search ends early when each producer is
-// beyond the sequence numbers that were passed to Want. visible reports whether clients can read a batch.
+// search reads the offsets [from, to), and collects the records that have the producer and the sequence number of a diverged record.
+// Producers write in order, so the search ends early once every producer is beyond the sequence numbers of its diverged records. visible
+// reports whether clients can read a batch.
 func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource bool, visible func(protocol.Batch) bool) error {
 	beyond := map[producerKey]bool{}
 	err := in.Batches(ctx, from, to, func(b protocol.Batch) error {
@@ -168,7 +175,8 @@ func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource b
 		case b.IsTransactional():
 			return nil // A transaction's records are never sent again to another cluster.
 		case !visible(b):
-			return nil // A retry that clients can't read doesn't replace the original record.
+			// Ignore a retry that clients can't read. The diverged record must still be appended, or clients would never get it.
+			return nil
 		}
 
 		for _, e := range x.epochs[who.id] {
@@ -226,9 +234,9 @@ func (x *Retries) Find(r Record) (all []Retry) {
 	return all
 }
 
-// Visible returns the offsets and the leader epoch that clients see for a batch from the broker, and whether the batch is visible. Like the
-// proxy, it treats a batch as hidden if the batch lies beyond the end (PEnd) of its range of the log. [epoch.Log.Classify] doesn't check
-// that.
+// Visible returns the offsets and the leader epoch that clients see for a batch from the broker, and whether the batch is visible. The
+// ledger divides a log into ranges, and may store the broker's offset at which a range's visible batches end (PEnd). Like the proxy,
+// Visible treats a batch between that offset and the next range as hidden. [epoch.Log.Classify] doesn't check that.
 func Visible(l *epoch.Log, b protocol.Batch) (epoch.Placed, bool) {
 	pl, v := l.Classify(logread.Header(b))
 	return pl, v == epoch.Live && (l.Spans[pl.Span].PEnd < 0 || pl.P < l.Spans[pl.Span].PEnd)

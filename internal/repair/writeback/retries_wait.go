@@ -8,18 +8,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// A search finds only the retries that have already arrived. A retry that arrives after its record was written back would duplicate the
-// record. So nothing is written back while a producer may still be reconnecting to this cluster (H19).
+// After a failover, a producer may send a diverged record again by itself. If Lockstep has already appended that record to the cluster in
+// use, the retry would duplicate it. A search of the log finds only the retries that have already arrived. So Lockstep appends nothing
+// while a producer may still be reconnecting to this cluster (H19).
 
 const (
 	// retryTime is how long a producer may keep retrying. It is the Java client's default delivery.timeout.ms.
 	retryTime = 2 * time.Minute
-	// searchPause is the time between two searches for a producer that has not written to this cluster yet.
+	// searchPause is how long to wait before reading the log again, while a producer's retries may still arrive.
 	searchPause = time.Second
 )
 
-// Wait delays the append of late or diverged records until their producers can no longer send them again. One Wait serves a whole command.
-// Its deadlines are points in time, so the waits for several partitions don't add up.
+// Wait delays the appending of diverged records to the cluster in use, until their producers can no longer send them again. One Wait serves
+// all partitions of a run of `lockstep late append` or `lockstep diverged import`. Its deadlines are points in time, so the waits for
+// several partitions don't add up.
 type Wait struct {
 	Began time.Time
 	// Notify is called once, if the command has to wait. It may be nil.
@@ -39,9 +41,9 @@ func MovedAt(view *ledger.View, r *ledger.PartitionState) time.Time {
 	return view.ClientLocation(r.Mirror).Since
 }
 
-// For calls search repeatedly, until no more retries can arrive. It waits for each producer until the producer has sent its records again,
-// has sent later records, or has used up retryTime. x must already have been searched once. moved is the time at which the clients moved to
-// the destination.
+// For waits until producers can no longer send the diverged records in x again. Meanwhile, it calls the search function repeatedly to
+// update x. The caller must already have called that function once. The wait for a producer ends when the producer has sent its records
+// again, has sent later records, or has used up retryTime. moved is the time at which the clients moved to the destination.
 func (w *Wait) For(ctx context.Context, x *Retries, moved time.Time, search func() error) error {
 	for {
 		until := w.deadline(x, moved)
@@ -62,14 +64,15 @@ func (w *Wait) For(ctx context.Context, x *Retries, moved time.Time, search func
 	}
 }
 
-// deadline returns the time after which no more retries are expected. It returns the zero time if all producers have resumed writing.
+// deadline returns the time after which no producer is expected to send its diverged records again. It returns the zero time if all
+// producers have resumed writing.
 func (w *Wait) deadline(x *Retries, moved time.Time) (until time.Time) {
 	for who, s := range x.wanted {
 		if x.resumed[who] {
 			continue
 		}
-		// A producer that could reach only the former source may have written to it after the failover. That producer's retryTime then
-		// begins with its newest record.
+		// A producer retries for at most retryTime, which normally counts from the clients' move. But a producer may have gone on writing
+		// to the former source after the failover. For such a producer, count from its newest record.
 		last := moved
 		if s.newest.After(last) {
 			last = s.newest

@@ -8,34 +8,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// AtomicUnits groups late or diverged records into units that must be appended in one transaction, so that no original transaction is
-// appended only in part (H20). The zero value is ready for use. Call Add for every record, in the order in which the records will be
-// written.
+// AtomicUnits groups diverged records into units, before they are appended to the cluster in use. Each unit must be appended in one
+// transaction, so that no producer's transaction is appended only in part (H20). The zero value is ready for use. Call Add for every
+// record, in the order in which the records will be written.
 //
-// Within a partition, the commit marker identifies a transaction. Across partitions, only the producer id and epoch do, and before KIP-890
-// many transactions share them. So if the records with one id and epoch lie in several partitions, they all form one unit.
+// Within a partition, the commit marker identifies a transaction. Across partitions, a transaction can be recognised only by its producer
+// id and epoch. Before KIP-890, many transactions share these. So if the records with one id and epoch lie in several partitions, they all
+// form one unit.
 type AtomicUnits struct {
 	of    map[producerKey]*producerTxns
 	bytes int64 // the total size of the records added so far
 }
 
-// producerTxns describes the transactions that one producer id and epoch has among the records to be appended. If they cover several
-// partitions, they must all be appended in one transaction.
+// producerTxns lists the transactions that one producer id and epoch has among the diverged records. Across partitions, these transactions
+// can't be told apart. So if they cover several partitions, Lockstep must append them all to the cluster in use in a single transaction.
 type producerTxns struct {
 	parts          map[txnPart]*extent
 	multiPartition bool // the transactions cover several partitions
 	firstPartition partkey.Key
 }
 
-// txnPart identifies the records that one transaction wrote to one partition, by the partition and the offset of the commit marker. These
-// records must be appended together.
+// txnPart identifies the diverged records that one transaction wrote to one partition, by the partition and the offset of the commit
+// marker. When Lockstep appends these records to the cluster in use, it must commit them together.
 type txnPart struct {
 	partkey.Key
 	commit int64
 }
 
-// extent is the position of one transaction's records within the sequence of all records to be appended. It is used to find out where the
-// append may commit, and how large its transactions get.
+// extent says where the records of one producer's transaction lie among all the diverged records that Lockstep will append to the cluster
+// in use. Lockstep appends in transactions of its own, and must not commit inside an extent. So the extents also determine how large
+// Lockstep's transactions get.
 type extent struct {
 	from, to int64 // in bytes from the beginning of the sequence
 	last     int64 // the offset of the transaction's last record in its partition
@@ -69,7 +71,8 @@ func (u *AtomicUnits) Add(r Record) {
 	w.parts[p].last = r.Offset
 }
 
-// Linked returns the partitions of each unit that covers several partitions.
+// Linked returns the sets of partitions whose diverged records must be appended in one transaction. Each set holds the partitions that one
+// transactional producer id and epoch has written to. Sets with a single partition are left out.
 func (u *AtomicUnits) Linked() (all [][]partkey.Key) {
 	for _, w := range u.of {
 		if w.multiPartition {
@@ -83,7 +86,8 @@ func (u *AtomicUnits) Linked() (all [][]partkey.Key) {
 	return all
 }
 
-// maxTxnBytes returns the size of the largest transaction that the append needs. Units that overlap in the write order must share one
+// maxTxnBytes returns the size of the largest transaction that Lockstep will need to append the diverged records. Lockstep must not commit
+// in the middle of a producer's transaction. So producers' transactions whose records are interleaved must be appended in a single
 // transaction.
 func (u *AtomicUnits) maxTxnBytes() (most int64) {
 	var all []extent
@@ -110,10 +114,11 @@ func (u *AtomicUnits) maxTxnBytes() (most int64) {
 	return most
 }
 
-// unitTracker tracks which original transactions a Writer has appended only in part so far. The Writer may commit only when there are none.
+// unitTracker tracks, while a Writer appends diverged records, which producers' transactions it has appended only in part so far. The
+// Writer may commit only when there are none.
 type unitTracker struct {
 	units *AtomicUnits
-	open  map[*extent]bool // the unfinished parts of the units that have begun
+	open  map[*extent]bool // open holds the transactions whose remaining records must be appended before the Writer may commit.
 	begun map[*producerTxns]bool
 	ended map[*extent]bool
 }
@@ -145,8 +150,8 @@ func (p *unitTracker) advance(r Record) {
 	}
 }
 
-// SplitTxns finds the transactions of which the operator's filters for an import choose some records but not all. The import skips these
-// transactions. The zero value is ready for use.
+// SplitTxns finds the transactions that `lockstep diverged import` would import only in part, because the operator's filters exclude some
+// of their records. The import skips these transactions. The zero value is ready for use.
 type SplitTxns struct {
 	of map[producerKey]map[txnPart]*txnSelection
 }
@@ -175,8 +180,9 @@ func (s *SplitTxns) Add(r Record, chosen bool) {
 	c.someOmitted = c.someOmitted || !chosen
 }
 
-// End must be called after the last Add. If a producer epoch has only one commit marker in each partition, End treats all its records as
-// one transaction.
+// End finds the transactions that the filters split across partitions. It must be called after the last Add. Transactions can be matched
+// across partitions only by producer id and epoch. If an id and epoch have at most one commit marker in each partition, End treats all
+// their records as one transaction.
 func (s *SplitTxns) End() {
 	for _, parts := range s.of {
 		var whole txnSelection
@@ -193,7 +199,7 @@ func (s *SplitTxns) End() {
 	}
 }
 
-// Has reports whether the record's transaction is chosen only in part.
+// Has reports whether the operator's filters select some records of r's transaction for the import, and exclude others.
 func (s *SplitTxns) Has(r Record) bool {
 	if !r.transactional() {
 		return false

@@ -21,29 +21,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// TransactionalID is the transactional id of every append and import, so that a second run fences the first. It has the ledger's prefix,
-// for which Lockstep's user has the rights.
+// TransactionalID is the transactional id of every run of `lockstep late append` and `lockstep diverged import`, so that a second run
+// fences the first. It begins like the transactional ids that write the ledger, so Lockstep's user already has the rights for it.
 const TransactionalID = ledger.TransactionalIDPrefix + "late"
 
 // responseTimeout is how long the destination may take to respond.
 const responseTimeout = 30 * time.Second
 
-// These are the limits of a chunk, which is what the Writer sends at a time. The Writer also commits after each chunk, unless that would
-// split an original transaction.
+// A Writer sends the diverged records in chunks, and these are the limits of one chunk. The Writer also commits after each chunk, unless
+// that would split a transaction of the records' original producer.
 const (
 	chunkBytes   = 2 << 20
 	chunkRecords = 10_000
 )
 
-// The brokers abort a transaction at its timeout, even if it is making progress. So the first chunk is small. Each further chunk has as
-// many bytes as the connection has recently transferred in chunkTime.
+// A Writer normally sends one chunk of records in each transaction. The brokers abort a transaction at its timeout, even if it is making
+// progress. So the first chunk is small. Each further chunk has as many bytes as the connection has recently transferred in chunkTime.
 const (
 	minChunkBytes = 64 << 10
 	chunkTime     = ledger.TransactionTimeout / 4
 )
 
-// A transaction of more than shortBytes gets a longer timeout, which allows for writing the excess at bytesPerSecond. Smaller transactions
-// keep the ledger's timeout, because consumers must wait for the timeout if a run is killed.
+// A Writer's transactions normally have a short timeout, ledger.TransactionTimeout. If the command is killed, its open transaction blocks
+// consumers for that long. A transaction of more than shortBytes gets a longer timeout, which allows for writing the excess at
+// bytesPerSecond.
 const (
 	shortBytes     = 16 << 20
 	bytesPerSecond = 2 << 20
@@ -51,20 +52,22 @@ const (
 	longestTimeout = 15 * time.Minute
 )
 
-// Writer is a transactional producer that appends late or diverged records to the destination. Each transaction contains some records, and
-// the ledger entries that mark them as written. So however a run ends, the next run can tell which records are written. After an error, the
-// Writer must not be used again.
+// Writer is a transactional producer that appends diverged records to the destination. Each transaction contains some records, and the
+// ledger entries that mark them as written. So even if the command is killed, its next run can tell which records are written. After an
+// error, the Writer must not be used again.
 type Writer struct {
 	// Written holds the records that earlier runs have written, and the records that this run has added.
 	Written *Written
 
-	cl         *kgo.Client
-	closed     atomic.Bool
-	timeout    time.Duration
-	view       *ledger.View
-	limits     map[string]int32 // max.message.bytes by topic
-	units      unitTracker
-	chunkLimit int // the bytes that the connection has recently transferred in chunkTime
+	cl      *kgo.Client
+	closed  atomic.Bool
+	timeout time.Duration
+	view    *ledger.View
+	limits  map[string]int32 // max.message.bytes by topic
+	units   unitTracker
+	// chunkLimit is the size in bytes at which the collected records are sent. It follows the connection's recent speed, so that sending
+	// them doesn't exceed the transaction's timeout.
+	chunkLimit int
 
 	// These fields describe the next transaction.
 	begun      bool
@@ -78,12 +81,12 @@ type Writer struct {
 // ErrCompacted means that a write was refused because old values would replace newer values in a compacted topic.
 var ErrCompacted = errors.New("the topic is compacted, so an old record would replace what clients have written under its key since")
 
-// ErrFenced means that the broker has fenced the run's transactional producer, so the run must end.
+// ErrFenced means that the broker has fenced the Writer's transactional producer, so the command that appends diverged records must end.
 var ErrFenced = errors.New("another append or import has taken over, or the destination was too slow for so large a transaction")
 
-// New returns a Writer. It fences earlier runs, and waits until view, which must be running, shows everything that they have committed. So
-// the caller must call New before it decides which records are left to write. units must already contain the records that will be added or
-// skipped.
+// New returns a Writer for appending diverged records. It fences the Writers of earlier commands, and waits until view, which must be
+// running, shows everything that they have committed. So the caller must call New before it decides which records are left to write. units
+// says which records must be committed together. It must already contain every record that will be passed to Add or Skip.
 func New(
 	ctx context.Context,
 	dest []kgo.Opt,
@@ -231,7 +234,8 @@ func (w *Writer) MarkWritten(r Record) error {
 	return w.Written.Add(r.Record)
 }
 
-// Skip tells the Writer that r will not be written, so that the Writer doesn't keep a transaction open for r.
+// Skip tells the Writer that r will not be written. The Writer knows in advance which records belong to r's original transaction, and would
+// otherwise wait for r before it commits.
 func (w *Writer) Skip(r Record) { w.units.advance(r) }
 
 // Pending returns the number of records in the next transaction.
@@ -313,8 +317,8 @@ func (w *Writer) step(ctx context.Context, f func(context.Context) error) error 
 // writable checks that the partitions accept writes. The proxy normally checks that, but these writes go directly to the brokers.
 func (w *Writer) writable() error { return Writable(w.view, w.states, w.unmirrored) }
 
-// Writable returns the reason why a Writer would refuse to write, or nil. states are the ledger states of the STOPPED partitions to be
-// written. unmirrored are the topics to be written that were never mirrored.
+// Writable checks that a Writer may append diverged records to some partitions, and returns the reason if it may not. Pass the ledger
+// states of the STOPPED partitions in states. Pass the names of the topics that were never mirrored in unmirrored.
 func Writable(view *ledger.View, states map[*ledger.PartitionState]bool, unmirrored map[string]bool) error {
 	if !view.Fresh() {
 		return errors.New("the ledger can't be read to its end")
@@ -344,8 +348,9 @@ func Writable(view *ledger.View, states map[*ledger.PartitionState]bool, unmirro
 	return nil
 }
 
-// stillStopped reports whether a partition is known to have stayed STOPPED. was is the partition's ledger state at an earlier time, and p
-// is its current entry or nil. After a failback, the brokers would acknowledge records that clients may never see.
+// stillStopped reports whether a partition is known to have stayed STOPPED. It compares p, the partition's current ledger entry or nil,
+// with an earlier state. The check is needed because a Writer bypasses the proxy. After a failback, the brokers would still acknowledge the
+// Writer's records, but clients might never see them.
 func stillStopped(p *ledger.Partition, was *ledger.PartitionState) bool {
 	switch {
 	case p == nil || p.Err != nil:

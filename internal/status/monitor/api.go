@@ -114,9 +114,10 @@ func rewordEvents(events []Event, direction sites.Direction) []Event {
 	return events
 }
 
-// reconcileChecks rewords each "Ready to switch: no" that would contradict the verdict's headline. While the instance is starting, the
-// check of a planned switch mistakes a cluster that has not been read yet for a lost cluster. When the source is gone, an operator could
-// misread the "no" as "a failover is impossible".
+// reconcileChecks keeps the overview's checks of planned switches from contradicting the verdict. It replaces a check's result "Ready to
+// switch: no" in two cases:
+//   - The instance is still starting. The check then mistakes a cluster that has not been read yet for a lost cluster.
+//   - The source is gone. An operator could then misread the "no" as "a failover is impossible".
 func (o *Overview) reconcileChecks() {
 	for i := range o.Switches {
 		c := &o.Switches[i]
@@ -153,8 +154,8 @@ func withdrawStaleYes(checks []switchover.Check, m *verdict.Mirror, troubles []v
 		case c.Mirror != m.Name || !c.Ready:
 			// The check is about another mirror, or doesn't say "yes".
 		case halted && !c.Back:
-			// Some partitions are no longer copied, and a switch to the destination needs a complete copy. A switch back to the source
-			// needs no complete copy.
+			// The mirror has stopped copying some partitions, so the clients can't switch to the copy. This doesn't affect a switch that
+			// returns clients to their original cluster (c.Back), which doesn't need this copy to be complete.
 			resetCheck(c)
 		case m.State == verdict.SourceGone || m.State == verdict.Unknown:
 			// The source has stopped responding, or nothing is known about the mirror. So a "yes" is invalid in both directions.

@@ -8,9 +8,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// addDeletedTopics adds a problem to a mirror's counts for each topic that was deleted on only one cluster. It also adds the groups, ACLs
-// and other settings that the mirror's source has lost. It returns the topics that were deleted on the source, because the verdict leaves
-// their partitions out.
+// addDeletedTopics adds deletions to byMirror, which holds each mirror's input for the verdict. Each topic that was deleted on only one
+// cluster is added as a problem. If many groups, ACLs or other settings have vanished from a mirror's source at once, that is stored in the
+// field Losses.
+//
+// The result is the set of topics that were deleted on the source. The verdict leaves their partitions out.
 func (m *Monitor) addDeletedTopics(byMirror map[string]*verdict.LedgerCounts) map[string]bool {
 	orphans := map[string]bool{}
 	for _, f := range deletenote.All(m.o.View) {

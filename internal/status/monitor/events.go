@@ -34,9 +34,9 @@ const (
 	// failurePeriod is how long a partition must go without a failure before a new failure becomes an event. The limit keeps the retries of
 	// a FAILED partition from pushing all other events out of the list.
 	failurePeriod = 10 * time.Minute
-	// failbackPeriod limits which new ledger entries are shown as a failback event. A partition's first entry counts as a failback only if
-	// the failback command is younger than failbackPeriod. The limit is needed because an import of the ledger also adds entries, with
-	// older commands.
+	// failbackPeriod is how long after a failback command a new partition in the ledger is logged as a failback event. On the original
+	// source, a partition gets its first ledger entry when it is failed back. An import of the ledger adds new entries too, but their
+	// commands are older.
 	failbackPeriod = 5 * time.Minute
 
 	sourceUnreachable = "The source became unreachable"
@@ -90,7 +90,8 @@ func (j *eventLog) add(e Event, p *ledger.Partition) {
 	j.version++
 	i := slices.IndexFunc(j.events, func(o Event) bool {
 		if p == nil || o.counted == nil {
-			// The new event concerns no partition, or the earlier one no longer counts partitions, so they can't be merged.
+			// Merging adds the new event's partition to the partitions listed for the earlier event o. That is impossible if the new event
+			// concerns no partition, or if o is so old that its list was dropped.
 			return false
 		}
 		// Events with the same text, in the same mirror and at about the same time are merged. Otherwise many partitions would flood the
@@ -196,15 +197,18 @@ func switchText(was epoch.Switch, sw ledger.Switch) string {
 		// The copied state leaves the clients on the same cluster, so "Clients were switched" would be false.
 		return ""
 	case copied && sw.Unfenced && sw.Side == epoch.SideSource:
-		// A switch with --lost has moved the clients away from this ledger's cluster (Unfenced). The cluster is back, and its ledger has
-		// only now received that state. The switch itself happened earlier, and its event is in the other cluster's ledger.
+		// This ledger's cluster was declared lost, and a switch with --lost moved the clients away. Now the cluster is back, and its ledger
+		// has learnt of the switch from the other ledger. The switch already has an event in the other cluster's ledger, so it needs no
+		// second event.
 		return ""
 	}
 	return "Clients were switched to the " + sw.Side.String()
 }
 
-// observeMirror adds the events of a mirror's source, switches and drills. It returns an event text for each ledger partition that another
-// instance has taken over.
+// observeMirror adds an event to the log if a mirror's source has become unreachable or is back, or if a switch or a drill has ended.
+//
+// It also detects work that one instance has taken over from another. Work is assigned by partition of the ledger topic, so the result maps
+// each reassigned ledger partition to an event's text. The caller adds that event for the affected mirrored partitions.
 func (j *eventLog) observeMirror(l *snapshot, m *verdict.Mirror, view *ledger.View) map[int32]string {
 	now := l.At
 	s, known := j.mirrors[m.Name]
@@ -227,8 +231,8 @@ func (j *eventLog) observeMirror(l *snapshot, m *verdict.Mirror, view *ledger.Vi
 		s.sourceGone = true
 		add(now.Add(-max(silence, 0)), "source", sourceUnreachable)
 	} else if s.sourceGone && responds && known {
-		// The source was logged as unreachable, and is back. The first snapshot of a mirror adds no events (known is false). If the source
-		// is already back in the first snapshot, the second snapshot adds this event.
+		// The newest event about the source says "unreachable", but the source responds now. That event may date from before this process
+		// started. The first call for a mirror can't add events (known is false), so the second call then adds this event.
 		s.sourceGone = false
 		add(now, "source", "The source answers again")
 	}
@@ -288,8 +292,8 @@ func (j *eventLog) observePartition(s *partitionMemo, p *ledger.Partition, now t
 		add(now, "resume", "Resumed"+by)
 	}
 	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) {
-		// The latest failback has hidden the offsets [From, End). The source has only the offsets below Same, so some of the hidden records
-		// are missing on the source. Add an event unless the previous snapshot already showed this truncation.
+		// The latest failback has hidden the offsets [From, End). Below the offset Same, the two clusters' logs agreed. So the hidden range
+		// includes diverged records. Add an event, unless the ledger already showed this truncation at the previous comparison.
 		if was.Cut == nil || *was.Cut != *c {
 			add(now, "cut", "Diverged records were hidden")
 		}
@@ -311,7 +315,8 @@ func (j *eventLog) observePartition(s *partitionMemo, p *ledger.Partition, now t
 		// In one of the snapshots, the end of the log was written by clients, and not by the mirror.
 		return
 	case was.State == epoch.StateLogAlignment:
-		// LOG_ALIGNMENT truncates the log and begins a new range in it (span), which could be mistaken for a leader election.
+		// LOG_ALIGNMENT truncates the log and begins the copy afresh. That can raise the leader epochs which are compared below, and would
+		// be reported as a leader election.
 		return
 	}
 	if r.CutAt > was.CutAt {

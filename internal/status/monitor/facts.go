@@ -61,7 +61,8 @@ func (m *Monitor) gatherFacts(l *snapshot, mirrors Mirrors) *verdict.Facts {
 	return f
 }
 
-// Coverage compares a mirror's partitions with the newest list of the source's topics that any instance has.
+// Coverage reports which of the source's topics a mirror selects but doesn't copy yet. It is based on the newest list of topics that any
+// instance has got from the source.
 func (m *Monitor) Coverage(mirror string) verdict.Coverage {
 	l := m.takeSnapshot()
 	return verdict.CoverageOf(append(l.others, l.own), mirror, l.now)
@@ -185,7 +186,8 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 			m.fills[name] = &verdict.FillMeter{}
 		}
 		if groups, _ := seatnote.SkippingNote.Shared(view, name); groups != nil && !view.ClientLocation(name).OnThisCluster {
-			// if the ledger note is unreadable, the next check replaces it
+			// groups lists the running groups that consume a partition without a committed offset. The checks before a switch store this
+			// list in the ledger. An unreadable list is skipped, because the next run of those checks overwrites it.
 			byMirror[name].CountUncommitted(*groups)
 		}
 		m.fills[name].MeasurePace(byMirror[name], l.now)
@@ -201,11 +203,12 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 	m.unwritable.sweep(l.now)
 }
 
-// dropEmptyWaves removes from the verdict each wave whose clients only read, and each mirror whose topics all belong to its waves. Such a
-// wave or mirror has no records that a failover could lose. byMirror holds the partition counts of each mirror and wave that the verdict
-// will cover.
+// dropEmptyWaves removes from byMirror the waves and mirrors that have no records which a failover could lose. The verdict covers only the
+// entries of byMirror. Two kinds of entries are removed:
+//   - a wave whose clients only read
+//   - a mirror that has no topics of its own, because each topic is assigned to a wave
 //
-// For a wave, the field Parent is the name of the wave's mirror. For a mirror, Parent is the mirror's own name.
+// In the code below, d is a wave or a mirror. d.Parent is the mirror that a wave belongs to, or a mirror's own name.
 func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *snapshot, byMirror map[string]*verdict.LedgerCounts) {
 	declared := m.o.Control.DeclaredMirrors()
 	hasPartitions := map[string]bool{} // the mirrors that have partitions, themselves or in one of their waves
@@ -224,8 +227,8 @@ func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *snapshot, byMirror map[str
 		case d.Parent == d.Name && !hasPartitions[d.Parent]:
 			// This mirror has no partition, not even in its waves. It stays, because the verdict must say that nothing is mirrored.
 		case m.twoSites.hasTopics(d.Name):
-			// The other cluster's ledger has topics of this mirror or wave, so its clients do write. The mirror or wave stays in the
-			// verdict, because those topics may still have to be copied to this cluster.
+			// The other cluster's ledger lists topics for this mirror or wave. A wave has topics only if its clients write, so this is not
+			// a wave of readers. Keep it in the verdict, because its topics may still have to be copied to this cluster.
 		default:
 			delete(byMirror, d.Name)
 			for _, t := range m.o.ClientTroubles(d.Name) {
@@ -245,9 +248,9 @@ func (m *Monitor) newLedgerCounts(name string, declared []control.Mirror) *verdi
 	}
 	c.Retired = len(declared) == 0 && m.o.View.ClientLocation(name).OnThisCluster
 	for _, ack := range m.o.View.SwitchAcks(name) {
-		// Each instance stores an acknowledgement of the mirror's switch state in the ledger. The acknowledgement says whether the instance
-		// has a front. If c.Front is set, the verdict advises a switch instead of a failover. That advice helps only until the clients are
-		// on the destination.
+		// Each instance states in the ledger whether it has a front for this mirror (ack.Front). If any instance has one, c.Front makes the
+		// verdict advise a switch instead of a failover. Once the clients are on the destination, there is nothing left to switch, so
+		// c.Front stays false.
 		c.Front = c.Front || (ack.Front && !m.o.View.ClientLocation(name).OnThisCluster)
 	}
 	differing := m.o.Control.ConfigDifferences()[name]

@@ -9,8 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// The ledger shows a failback at once. The instances' reports, the count of diverged records and the stored check of a switch are updated
-// only some seconds later. Until then, they would advise the failback that has just been done. This file removes such advice.
+// This file keeps the verdict from advising a failback that has just been done. The partitions' states in the ledger show a failback at
+// once. But three other inputs are updated only some seconds later: the instances' status reports, the count of diverged records, and the
+// last result of the checks before a switch.
 
 // isFollowing reports whether a partition is mirrored from the other cluster, or is being aligned with the other cluster's log. p may be
 // nil.
@@ -45,8 +46,8 @@ func (m *Monitor) withoutDoneFailbacks(reports []*verdict.Report) []*verdict.Rep
 	return out
 }
 
-// hasDivergedRecords reports whether the cluster that m monitors still has diverged records. The counts come from the other cluster's
-// ledger. Partitions that are mirrored again don't count, because their failback hides the diverged records.
+// hasDivergedRecords reports whether the cluster that m monitors still has diverged records. The other cluster's ledger stores the number
+// of these records for each partition. A partition that is mirrored again is skipped, because its failback hides the diverged records.
 func (p *TwoSites) hasDivergedRecords(m *Monitor) (has bool) {
 	p.Other.o.View.Each(func(there *ledger.Partition) {
 		if has || isFollowing(m.o.View.Partition(there.Topic, there.Partition)) {
@@ -58,7 +59,8 @@ func (p *TwoSites) hasDivergedRecords(m *Monitor) (has bool) {
 	return has
 }
 
-// withdrawStaleNo resets each "Ready to switch: no" that was stored before a failback of its mirror.
+// withdrawStaleNo changes an outdated "Ready to switch: no" in the overview to "not known". The "no" is the result of the last checks
+// before a switch. It is outdated if the mirror has been failed back since those checks ran.
 func (o *Overview) withdrawStaleNo() {
 	for i := range o.Switches {
 		c := &o.Switches[i]

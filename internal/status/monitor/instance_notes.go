@@ -28,7 +28,9 @@ const (
 	// soleReportInterval is how often an instance that runs alone writes an unchanged report to the ledger. The interval is long because
 	// only a later instance, which replaces this one, will need the report. A changed report doesn't wait for this interval.
 	soleReportInterval = 30 * time.Second
-	// detailsInterval is the minimum time between two writes of the tables' figures, of the events, or of the refused clients.
+	// detailsInterval limits how often an instance writes data for the status page to the ledger. It is the minimum time between two writes
+	// of the same kind. The three kinds are the figures of partitions and groups, the list of recent events, and the list of clients that
+	// fronts have refused.
 	detailsInterval = 5 * time.Second
 	// detailsBudget limits the bytes per second that an instance writes to the ledger for the status tables.
 	detailsBudget = 2000
@@ -41,8 +43,8 @@ const (
 // and corrected for clock skew only once, when it arrives.
 type reportCache map[*ledger.Note]*verdict.Report
 
-// refreshed returns a cache of the reports that are in the ledger now. An unreadable report is skipped, so its partitions count as
-// unmeasured.
+// refreshed returns a new cache with the status report that each instance currently has in the ledger. A report says how much a failover
+// would lose of the instance's partitions. An unreadable report is skipped, so the verdict shows those partitions as "not measured".
 func (in reportCache) refreshed(v *ledger.View, now time.Time) reportCache {
 	out := reportCache{}
 	for _, n := range reportNote.All(v) {
@@ -128,8 +130,8 @@ func (o *publisher) reportDue(fingerprint string, othersRunning bool, now time.T
 	return fingerprint != o.fingerprint || now.After(o.report)
 }
 
-// fingerprintOf returns a string that summarises each mirror's verdict and partitions. When the string changes, the stored report must be
-// rewritten, because it would mislead an instance that replaces this one.
+// fingerprintOf returns a string that summarises each mirror's verdict and partitions. When the string changes, this instance must write a
+// new status report to the ledger. If this instance died, its successor would otherwise take outdated figures from the old report.
 func fingerprintOf(l *snapshot) (s string) {
 	for _, m := range l.Mirrors {
 		s += fmt.Sprint(m.Name, m.State, l.own.Shares[m.Name].Homes, m.Coverage.Uncopied)

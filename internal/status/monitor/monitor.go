@@ -35,8 +35,8 @@ import (
 // Mirrors is the interface through which the monitor gets measurements for the verdict from the mirrors that run in this process.
 type Mirrors interface {
 	Measure(entries []*ledger.Partition) []verdict.Sample
-	// Glance is a cheaper form of Measure. Its cost depends only on what has changed since the last call of Measure. Glance returns nil if
-	// Measure has to be called instead.
+	// Glance is a cheaper form of Measure. Its cost depends only on what has changed since the last call of Measure. If the instance has
+	// gained or lost partitions since that call, Glance returns nil, and the caller must use Measure.
 	Glance() []verdict.Sample
 	GroupSums(mirror string) []verdict.Group
 	Unselected(r *ledger.PartitionState) bool
@@ -71,7 +71,8 @@ type Monitor struct {
 	twoSites  *TwoSites // nil unless the installation has two sites
 	recent    sharedSnapshot
 	startedAt time.Time
-	// set once the instance's copy of the ledger has been up to date, or the instance has stopped waiting for that
+	// ledgerOpened becomes true when the instance's copy of the ledger is up to date for the first time. It also becomes true if a switch
+	// with --lost moves the clients away from the ledger's cluster first.
 	ledgerOpened atomic.Bool
 
 	mu      sync.Mutex
@@ -82,8 +83,10 @@ type Monitor struct {
 	counted                 verdict.Facts // the counts from the ledger entries, as of the last full snapshot
 	history                 history
 	eventLog                eventLog
-	// transitions times how long each partition that is between two states has made no progress. emptyMirrors times how long each mirror
-	// has had no partitions. unwritable times how long each topic has stayed read-only after a switch.
+	// transitions, emptyMirrors and unwritable are timers that measure for how long something has been stuck:
+	//   - transitions: each partition that is changing its state, as in STOPPING, and makes no progress
+	//   - emptyMirrors: each mirror that has no partitions
+	//   - unwritable: each topic that is still read-only after a switch
 	transitions, emptyMirrors, unwritable stallTimers
 	firstCopies                           stallTimers                   // tracks the progress of each mirror's first copy
 	fills                                 map[string]*verdict.FillMeter // by mirror
@@ -137,7 +140,8 @@ func (m *Monitor) Verdict() *verdict.Result {
 	if m.twoSites != nil {
 		res := m.twoSites.verdict(m)
 		res.AddUnknowns(func(mirror string) []string {
-			// Both monitors can be queried, because the monitor of the cluster in use returns nothing.
+			// At two sites, each cluster has its own Monitor. The Monitor of the cluster that the mirror's clients use returns nothing
+			// here, so the two lists can simply be joined.
 			return slices.Concat(m.unknowns(mirror), m.twoSites.Other.unknowns(mirror))
 		})
 		res.ListCommands()
@@ -230,9 +234,9 @@ const (
 	soleInterval   = 5 * time.Second
 )
 
-// Most periodic snapshots measure only some partitions. These constants limit the time between two full snapshots, as a time for each
-// partition and a maximum. changedPerPartition and changedMax apply after a change in the ledger. steadyPerPartition and steadyMax always
-// apply.
+// The monitor computes the verdict periodically, and usually measures only some partitions for it. These constants say how often it
+// measures all partitions. The interval is steadyPerPartition times the number of partitions, but at most steadyMax. After a change in the
+// ledger, the shorter changedPerPartition and changedMax apply.
 const (
 	changedPerPartition, changedMax = 2 * time.Millisecond, historyStep * time.Second
 	steadyPerPartition, steadyMax   = 12 * time.Millisecond, time.Minute

@@ -44,7 +44,8 @@ func (s stallTimers) observe(name string, at progressPoint, now time.Time) time.
 	return now.Sub(x.since)
 }
 
-// sweep deletes the timers that were not observed at the time now.
+// sweep deletes the timers that are no longer needed. Call it after a round of calls to observe, with the same argument now. It keeps only
+// the timers that this round has updated.
 func (s *stallTimers) sweep(now time.Time) {
 	maps.DeleteFunc(*s, func(_ string, x stallTimer) bool { return !x.last.Equal(now) })
 	if len(*s) == 0 {
@@ -80,7 +81,8 @@ func hasWorkLeft(p *ledger.Partition, fill *ledger.Fill) bool {
 	}
 	filledAnew := r.State == epoch.StateMirroring && fill != nil && fill.Recopying
 	if filledAnew && fill.InProgress(p) {
-		// The partition is being filled a second time, and its copy can begin only after the fill's empty records.
+		// The partition is being copied again, to get more room for holes. The new copy needs a new fill first, and that fill is not
+		// finished.
 		return true
 	}
 	// The instance that mirrors the partition may still have to carry out a command, such as a pause or a failover.

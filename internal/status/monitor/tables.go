@@ -101,7 +101,8 @@ func (m rowTroubles) of(p *ledger.Partition) RowTrouble {
 type Tables struct {
 	Partitions []PartitionRow `json:"partitions"`
 	Groups     []GroupRow     `json:"groups"`
-	// AgeSeconds is the age of the oldest figures, which come from another instance.
+	// AgeSeconds is the age of the oldest numbers in the rows. Other instances' numbers arrive through the ledger with a delay. AgeSeconds
+	// is 0 if all numbers are this instance's own.
 	AgeSeconds float64 `json:"age_seconds"`
 }
 
@@ -150,8 +151,9 @@ type GroupRow struct {
 	verdict.Group
 }
 
-// Tables returns the tables of partitions and groups. At two sites, each cluster has its own monitor. While waves are on both clusters, a
-// wave's rows come from the monitor of the cluster to which the wave's topics are copied.
+// Tables returns the status page's tables of partitions and groups. At two sites, some waves may have moved their clients to the other
+// cluster, so that topics are copied in both directions. Each direction has its own Monitor, and each wave's rows come from the Monitor for
+// that wave's direction.
 func (m *Monitor) Tables() *Tables {
 	t := m.ownTables()
 	if m.twoSites == nil {

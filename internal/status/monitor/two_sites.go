@@ -14,9 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// At two sites, an instance has one monitor for each cluster. Each monitor covers that cluster's ledger and the mirrors into that cluster.
-// The installation's verdict comes from the monitor whose cluster has no clients. This file adds the problems that only both monitors
-// together can detect, and puts the clusters' names into the texts.
+// At two sites, an instance has one Monitor for each cluster. Each Monitor covers that cluster's ledger and the mirrors into that cluster.
+// The installation's verdict comes from the Monitor of the current destination. This file adds the problems that can be detected only with
+// data from both clusters. It also replaces "source" and "destination" in the verdict's messages with the clusters' names.
 
 // TwoSites links the status monitor of one cluster to the monitor of the other cluster, in an installation at two sites. The link lets the
 // verdict cover the state of both clusters.
@@ -45,7 +45,8 @@ func (p *TwoSites) ownSite(s switchover.Sites) switchover.Site {
 	return s.Clusters[1]
 }
 
-// verdict returns m's verdict. While both clusters have clients, the result combines the verdicts of both monitors.
+// verdict returns the verdict of an installation at two sites. Normally that is the verdict on mirroring into the cluster that m monitors.
+// If the waves' clients are spread over both clusters, the verdict on the opposite direction is merged in.
 func (p *TwoSites) verdict(m *Monitor) *verdict.Result {
 	s := p.Sites()
 	res := p.amendedVerdict(m, s)
@@ -61,8 +62,8 @@ func (p *TwoSites) verdict(m *Monitor) *verdict.Result {
 	return res
 }
 
-// hasTopics reports whether the other cluster's ledger has topics of a mirror or a wave. Such topics may still have to be copied to this
-// cluster. p may be nil.
+// hasTopics reports whether the other cluster's ledger lists topics for a mirror or a wave. The ledger lists topics that were mirrored into
+// that cluster. Once their clients have moved there, the same topics have to be copied back to this cluster. p may be nil.
 func (p *TwoSites) hasTopics(mirror string) (has bool) {
 	if p != nil {
 		p.Other.o.View.Each(func(x *ledger.Partition) {
@@ -94,9 +95,9 @@ func (p *TwoSites) amendedVerdict(m *Monitor, s switchover.Sites) *verdict.Resul
 	l := p.takeSnapshot(m, s)
 	res := l.Result
 	all := p.otherHasClients(s) && len(s.WavesElsewhere) == 0 // The other cluster has the clients of all waves.
-	// failedOver means that a switch with --lost has moved the clients away from this monitor's cluster. Either ledger can show such a
-	// switch. This cluster's ledger then says that the cluster waits for a failback (Unfenced). The other cluster's ledger says that all
-	// clients arrived there by a switch with --lost.
+	// failedOver means that a switch with --lost has moved the clients away from this monitor's cluster. One of two signs is enough:
+	//   - This cluster's ledger says that the clients left without a planned switch, and that no failback has followed (own.Unfenced).
+	//   - The other cluster has all clients, and its ledger says that they came by a switch with --lost.
 	failedOver := own.Unfenced || (all && other.FailedOver)
 	at := &verdict.SiteFacts{
 		From:               other.Name,
@@ -175,7 +176,9 @@ func (p *TwoSites) addAvailabilityTroubles(m *Monitor, l *snapshot, s switchover
 	}
 	switch listed := slices.Contains(liveIDs(l.instances, l.now), m.o.ID); {
 	case !l.ledgerCurrent() || slices.ContainsFunc(l.instances, owns):
-	case !listed && m.recentlyStarted(l.now): // this instance has not registered yet, and may be the instance that the site lacks
+	case !listed && m.recentlyStarted(l.now):
+		// The ledger lists no running instance at this cluster's site. But this instance has only just started and is not listed yet, so it
+		// may be at that site.
 		at.Starting = append(at.Starting, verdict.Trouble{
 			Kind:   verdict.KindSite,
 			Blocks: true,
@@ -211,8 +214,8 @@ func (p *TwoSites) addAvailabilityTroubles(m *Monitor, l *snapshot, s switchover
 	}
 }
 
-// shutFrontNeedsAdvice reports whether this monitor should advise how to open this instance's front. A front is shut when it passes clients
-// to neither cluster.
+// shutFrontNeedsAdvice reports whether the verdict should tell the operator how to open this instance's front. The front needs opening if
+// it is shut, which means that it passes clients to neither cluster.
 func (p *TwoSites) shutFrontNeedsAdvice(s switchover.Sites) bool {
 	switch {
 	case s.Shut == "":
@@ -230,8 +233,9 @@ func (p *TwoSites) shutFrontNeedsAdvice(s switchover.Sites) bool {
 	return true
 }
 
-// shutFrontRemedy returns the advice and the command for opening a shut front. Declaring the other cluster lost helps only if the cluster
-// in use responds.
+// shutFrontRemedy returns the advice and the command for a front that passes clients to neither cluster. The front may be waiting for the
+// other site's ledger, and the operator can end that wait by declaring the other cluster lost. This is advised only if the cluster in use
+// responds, because it would not help otherwise.
 func shutFrontRemedy(s switchover.Sites) (string, problem.Command) {
 	used := s.Clusters[slices.IndexFunc(s.Clusters[:], func(c switchover.Site) bool { return c.Name == s.InUse })]
 	switch {
@@ -249,7 +253,9 @@ func shutFrontRemedy(s switchover.Sites) (string, problem.Command) {
 func (p *TwoSites) inUseTroubles(m *Monitor, s switchover.Sites) (found []verdict.Trouble) {
 	l := p.Other.takeSnapshot()
 	if !l.ledgerCurrent() && !p.Other.o.View.Gone() {
-		return nil // the verdict already says that the source, which is the cluster in use, is unreachable
+		// The ledger on the cluster in use can't be read. That cluster is the mirror's source, so the verdict already reports it as
+		// unreachable.
+		return nil
 	}
 	w := p.Other.o.Direction().Wording()
 	for _, t := range l.Troubles {
@@ -281,8 +287,8 @@ func (p *TwoSites) inUseTroubles(m *Monitor, s switchover.Sites) (found []verdic
 	return found
 }
 
-// events merges the other monitor's events into the given list. They are needed because the events that led up to the latest switch are in
-// the other monitor's list.
+// events merges the recent events of the other cluster into the list own. Each cluster has its own list, for the mirrors that copy into it.
+// A switch reverses the direction of mirroring, so the events from before the latest switch are in the other cluster's list.
 func (p *TwoSites) events(own []Event) []Event {
 	others, _ := p.Other.events()
 	all := append(own, slices.DeleteFunc(rewordEvents(others, p.Other.o.Direction()), func(e Event) bool {

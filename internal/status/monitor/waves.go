@@ -114,7 +114,8 @@ func (m *Monitor) addWaves(o *Overview) {
 }
 
 // switchNameOf returns the name under which the ledger stores a wave's switch state. That state says which cluster the wave's clients use.
-// Until the wave has been split off from its mirror, the name is the mirror's.
+// Normally the name is the wave's. But a newly configured wave shares its mirror's state until Lockstep has registered the wave in the
+// ledger.
 func (m *Monitor) switchNameOf(d control.Mirror) string {
 	if wavenote.MirrorOf(m.o.View, d.Name) == d.Name {
 		return d.Parent

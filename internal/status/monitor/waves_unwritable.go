@@ -9,8 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// countUnwritable reports a problem for a topic that was created on the source after its clients had switched to the destination. Such a
-// topic is mirrored like any other, so it is read-only on the cluster that the clients use. The caller must hold mu.
+// countUnwritable adds a problem to c for a topic that a switch has missed. That happens if the mirror's clients move to the destination,
+// and the topic is created on the source afterwards. The topic is then mirrored like any other, so it is read-only on the cluster that the
+// clients use. The caller must hold mu.
 func (m *Monitor) countUnwritable(c *verdict.LedgerCounts, e verdict.PartitionFacts, declared []control.Mirror, now time.Time) {
 	p, view := e.Partition, m.o.View
 	switch {
@@ -27,8 +28,8 @@ func (m *Monitor) countUnwritable(c *verdict.LedgerCounts, e verdict.PartitionFa
 		// The destination doesn't have the topic yet.
 		return
 	case p.Mark() != 0:
-		// The partition's newest command, such as a failover, comes from a switch, because the command has a switch sequence number. So the
-		// switch has not missed the topic.
+		// A switch has issued the partition's newest command, such as a failover (only a switch sets Mark). So the topic was included in
+		// the switch.
 		return
 	case p.Desired() == epoch.StateStopped:
 		// The partition accepts writes, or will accept them when its failover is done.

@@ -63,7 +63,8 @@ func NameTaken(topic string) Trouble {
 	}
 }
 
-// DeletedAfterFailover returns the trouble for a source topic whose copy was deleted after its failover.
+// DeletedAfterFailover returns the problem to report for a topic that was failed over, and then deleted on the destination. The source
+// still has the topic, but it is not mirrored.
 func DeletedAfterFailover(mirror, topic string) Trouble {
 	return Trouble{
 		Kind:    KindTopicDeleted,

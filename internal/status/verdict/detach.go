@@ -22,8 +22,9 @@ const (
 	KindClients = "clients"
 )
 
-// countRoom warns if a filled partition has little or no room left for holes. The fill leaves the broker's offsets ahead of the source's
-// offsets, and each hole in the source's log reduces that lead. Once the lead is negative, a detach would have to change the offsets.
+// countRoom warns if a partition may not be able to keep its offsets at a detach. A detach can let the offsets that clients see jump
+// forward to the broker's offsets, but not backward. So the fill gives the broker's offsets a head start over the source's, which is called
+// room. Each hole in the source's log uses up some room. The warning appears when little or no room is left.
 func (c *LedgerCounts) countRoom(e PartitionFacts) {
 	if e.Fill == nil || e.Detach != "" || e.Fill.InProgress(e.Partition) {
 		return

@@ -71,8 +71,8 @@ type fillSample struct {
 	begun int
 }
 
-// MeasurePace stores the speed of the mirror's fills in c, which must have counted all partitions. No speed is stored if the fills have
-// stalled.
+// MeasurePace computes how fast the mirror's fills advance, and stores that speed in c. Call it after [LedgerCounts.Count] has added all of
+// the mirror's partitions to c. If the fills have stalled, no speed is stored.
 func (w *FillMeter) MeasurePace(c *LedgerCounts, now time.Time) {
 	f := &c.fills
 	switch {

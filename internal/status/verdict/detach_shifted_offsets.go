@@ -9,8 +9,8 @@ import (
 const KindShifted = "shifted"
 
 // countShift warns if a partition's offsets at the destination's brokers differ from the source's offsets. Users who store offsets outside
-// of groups must learn of such a shift before they plan a detach. So the warning stays after the failover, until the detach. The shift can
-// arise that late, because a batch can be written twice just before or during the failover.
+// of groups must learn of such a shift before they plan a detach. A shift can arise even during the failover, if a batch is written twice.
+// So the warning is also shown after the failover, until the detach.
 func (c *LedgerCounts) countShift(e PartitionFacts) {
 	if ledger.IsDrillTopic(e.Topic) || !e.Fill.Shifted(e.Partition) {
 		return

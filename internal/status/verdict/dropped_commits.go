@@ -2,7 +2,8 @@ package verdict
 
 import "time"
 
-// KindDroppedCommits is the kind of the warning that fronts have acknowledged commits without storing them.
+// KindDroppedCommits is the kind of the warning that fronts have acknowledged offset commits without storing them. That happens when a
+// consumer commits after a failover, before it has joined its group again.
 const KindDroppedCommits = "dropped_commits"
 
 // AddDroppedCommits adds a warning about the offset commits that one instance has acknowledged without storing them. last is the time of

@@ -74,7 +74,8 @@ func (v *Verdict) groupsBackText(seconds float64, format string) string {
 	return fmt.Sprintf(format, Duration(seconds))
 }
 
-// lossText says what a failover of a ready mirror would lose, in a form that can follow the given headline.
+// lossText says how much a failover would lose, for a mirror whose verdict is "ready". The text is worded so that it can follow the given
+// headline.
 func (v *Verdict) lossText(headline string) string {
 	s := fmt.Sprintf("loses at most %s%s of %s; %s",
 		Duration(v.LossSeconds), v.lossAmountText(), plural.Of(v.Topics, "topic"),
@@ -92,8 +93,8 @@ func (j *mirrorTotals) firstCopyText(blockers []Trouble) string {
 		s += "; at least " + plural.Of(j.LossRecords, "record") + " to go"
 	}
 	b := j.Backlog
-	// Show the remaining bytes and time only if they are based on a measured rate, because they would otherwise mislead. While the mirror's
-	// configured rate limit slows the copy (Limited), the time is based on an assumed rate.
+	// Show the remaining bytes and time only if the copy's speed is measured, because a guess would mislead. While the mirror's configured
+	// rate limit slows the copy (b.Limited), the time is only a guess, so both are left out.
 	measured := b.Rate > 0 && !b.Limited
 	if j.LossRecords > 0 && measured && b.Amount() != "" {
 		s += " (" + b.Amount() + ")"

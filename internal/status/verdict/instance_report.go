@@ -58,13 +58,16 @@ type Reading struct {
 	// mirror last found that the source had deleted unmirrored records.
 	Direct, Removed time.Time
 	// Taken is when this process began to mirror the partition, or the current time if the process has not begun yet. Aligned is when this
-	// process began a new copy of the partition, or truncated the copy for a failback. Created is a time at which the source did not have
-	// the partition yet.
+	// process began a new copy of the partition, or truncated the copy for a failback.
+	//
+	// Created is a lower bound on when the source created the partition. No group can have committed an offset for the partition before
+	// that time.
 	Taken, Aligned, Created time.Time
 }
 
-// AwaitsGroups reports whether the last complete copy of the groups' offsets (g.Safe) is too old to cover this partition. That is the case
-// if this process has since taken the partition over, or has begun or truncated the partition's copy.
+// AwaitsGroups reports whether the groups' offsets may not have been copied for this partition yet. g.Safe is the time up to which this
+// process has copied committed offsets, but only for the partitions that it mirrored at that time. So the result is true if, after g.Safe,
+// the process has taken the partition over, or has begun or truncated the partition's log.
 func (r *Reading) AwaitsGroups(g GroupSync) bool {
 	return !g.Off && latest(r.Taken, r.Aligned).After(g.Safe)
 }
@@ -83,8 +86,8 @@ type Group struct {
 	Name       string `json:"name"`
 	State      string `json:"state"` // "synced", or the reason why one of the group's offsets is not synced
 	Partitions int    `json:"partitions"`
-	Again      int64  `json:"again"` // offsets that the group would read again after a failover
-	Lag        int64  `json:"lag"`   // offsets that the group has yet to read on the destination
+	Again      int64  `json:"again"` // how many offsets the group would read again after a failover
+	Lag        int64  `json:"lag"`   // how many offsets the group has yet to read on the destination
 }
 
 // Sample holds one instance's measurements of one mirror at one moment: the lag and errors of each partition, the state of the source, and
@@ -93,7 +96,8 @@ type Sample struct {
 	Mirror string
 	// Quiet is the longest time without a response from the source that is still normal.
 	Quiet time.Duration
-	// Away says why requests to the source fail. Alive is set if the source is running nevertheless, for example if it rejects a login.
+	// Away is the error with which requests to the source fail, or "" if they succeed. Alive is set if that error shows that the source is
+	// still running, as a rejected login does.
 	Away                          string
 	Alive                         bool
 	SourceQuota, DestinationQuota bool // set if that cluster throttles the mirror
@@ -106,7 +110,9 @@ type Sample struct {
 	// the number of partitions on the source, for each selected topic that is not fully mirrored yet
 	Uncopied map[string]int32
 
-	gain float64 // the sum of all partitions' Gain; only the sum is meaningful, because the partitions are copied in turns
+	// gain is the offsets per second by which the total lag of all partitions shrinks. The partitions are fetched in turns, so a single
+	// partition's lag can grow for a while although the mirror is catching up.
+	gain float64
 }
 
 // IdlePartitions summarises the partitions of a mirror that are fully copied, and have neither errors nor traffic. The summary saves
@@ -114,13 +120,14 @@ type Sample struct {
 type IdlePartitions struct {
 	Partitions int
 	Homes      [ledger.Partitions]int // the number of idle partitions for each ledger partition
-	// Safe is the earliest [Reading.Safe] of the idle partitions, and Heard is the latest [Reading.Heard]. The source has responded for
-	// each idle partition within the normal time.
+	// Safe is a point in time: a failover would lose no record of the idle partitions that the source acknowledged before Safe. Heard is
+	// when the source last reported the end offset of any idle partition. No idle partition has a response overdue.
 	Safe, Heard time.Time
 }
 
-// Plain reports whether the partition may be counted in [IdlePartitions] for as long as it stays idle. Such a partition is no longer
-// measured individually. So it must have no lag and no problem, because the verdict would miss them.
+// Plain reports whether the partition has no lag, no traffic and no problem. While such a partition stays idle, Lockstep only counts it in
+// [IdlePartitions], instead of measuring it for every verdict. All other partitions must be measured, or the verdict would miss their lag
+// or problem.
 func (r *Reading) Plain(now time.Time) bool {
 	switch {
 	case !isCopying(r.Entry.Record.State) || r.Unselected || r.Unlisted:
@@ -139,8 +146,8 @@ func (r *Reading) Plain(now time.Time) bool {
 	case r.SourceError != "" || r.DestinationError != "":
 		return false
 	}
-	// Two incidents remain a warning for IncidentLife: a direct write to the destination's brokers, and the source's deletion of records
-	// that were not mirrored yet.
+	// A producer may have written directly to the destination's brokers (Direct), or the source may have deleted records before they were
+	// mirrored (Removed). The verdict warns of either incident until the duration IncidentLife has passed.
 	return now.Sub(latest(r.Direct, r.Removed)) >= IncidentLife
 }
 
@@ -150,9 +157,9 @@ type Share struct {
 	// Homes has an element for each partition of the ledger topic. The element counts the mirrored partitions whose state is stored in that
 	// ledger partition. Work is assigned to instances by ledger partition.
 	Homes [ledger.Partitions]int `json:"homes"`
-	// Mirrored counts the partitions that the configuration selects. Unheard counts the selected partitions for which the source has not
-	// reported an end offset recently. Uncounted counts the selected partitions whose number of missing records is unknown, and so includes
-	// Unheard.
+	// Mirrored counts the partitions that the configuration selects. The next two fields count subsets of them. Unheard counts those for
+	// which the source has not reported an end offset recently. Uncounted counts those whose number of missing records is unknown. Every
+	// partition in Unheard is also in Uncounted.
 	Mirrored  int `json:"mirrored"`
 	Unheard   int `json:"unheard,omitempty"`
 	Uncounted int `json:"uncounted,omitempty"`
@@ -181,8 +188,8 @@ type Report struct {
 	Findings Findings         `json:"findings,omitempty"` // problems of the instance itself
 }
 
-// Arrived corrects the times in a report that has just arrived, if the sending instance's clock is ahead. The report's losses would
-// otherwise look smaller than they are.
+// Arrived corrects the times in a report that has just arrived, if the sending instance's clock is ahead. The report says up to what time
+// the copy is complete. A fast clock makes that time too recent, so the verdict would understate what a failover loses.
 func (r *Report) Arrived(now time.Time) {
 	ahead := r.At.Sub(now)
 	if ahead <= 0 {
@@ -199,8 +206,9 @@ func (r *Report) Arrived(now time.Time) {
 	}
 }
 
-// Sum returns the totals of the sample. For partitions that this process has not measured yet, Sum takes the figures from earlier reports.
-// So the loss stays known if an instance dies together with the source.
+// Sum adds up this instance's measurements of a mirror's partitions, such as their lag and throughput. If this process has not measured a
+// partition yet, Sum takes the figures from the earlier status reports, such as that of the partition's former instance. So the verdict can
+// say what a failover would lose, even if that instance has died together with the source.
 func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	sh := Share{
 		Safe:     now,
@@ -252,7 +260,8 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		switch {
 		case !r.AwaitsGroups(groups):
 		case r.Aligned.After(groups.Safe):
-			// Earlier reports don't apply, because copying a topic anew deletes the topic together with its groups' offsets.
+			// The partition's copy was begun anew after the groups' offsets were last copied. Copying a topic anew deletes the topic on the
+			// destination, together with its committed offsets. So what earlier reports say about those offsets is no longer true.
 			sh.Groups.Safe = earliest(sh.Groups.Safe, r.Created)
 		default:
 			sh.Groups.Safe = earliest(sh.Groups.Safe,
@@ -287,9 +296,10 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	return sh
 }
 
-// caughtUpBefore reports whether any instance has already copied the partition's current log up to the source's end. Only then may figures
-// be taken from an earlier report, which would otherwise understate the loss. The result is based on the partition's checkpoint in the
-// ledger, which stores the copy's progress.
+// caughtUpBefore reports whether any instance has already copied the partition's current log up to the source's end. It looks at the
+// partition's checkpoint in the ledger, which stores the copy's progress.
+//
+// If the result is false, the lag in older status reports must not be used for this partition. It would understate what a failover loses.
 func caughtUpBefore(p *ledger.Partition) bool {
 	c, r := p.Checkpoint, p.Record
 	switch {
@@ -308,8 +318,11 @@ func caughtUpBefore(p *ledger.Partition) bool {
 	return r.State != epoch.StateLogAlignment
 }
 
-// bestShare searches the instances' reports for the mirror's totals (Share) with the latest Stored time. It considers only totals that
-// cover at least n of the partitions assigned to ledgerPartition.
+// bestShare returns the most favourable earlier measurement of a mirror, for an instance that has no measurement of its own yet. It picks
+// the status report that shows the copy to be complete up to the latest time (Share.Stored).
+//
+// Mirrored partitions are assigned to instances in sets, one set for each partition of the ledger topic. A report is considered only if it
+// covers at least n partitions of the set for ledgerPartition.
 func bestShare(reports []*Report, mirror string, ledgerPartition int32, n int) (best Share) {
 	for _, r := range reports {
 		if s := r.Shares[mirror]; s.Homes[ledgerPartition] >= n && s.Mirrored > 0 && s.Stored.After(best.Stored) {

@@ -28,9 +28,12 @@ type Facts struct {
 	Reports                  []*Report       // of all instances
 	// problems that belong to no single mirror; a blocking problem makes every mirror "not ready"
 	Findings Findings
-	// Clients lists who still connects through Lockstep. It is nil unless a topic is detached with unchanged offsets.
+	// Clients lists who still connects through Lockstep. The verdict needs the list to say when Lockstep can be switched off after a
+	// detach. So Clients is nil unless a topic is detached with unchanged offsets.
 	Clients *clientnote.Census
-	Swapped bool // Lockstep verifies the logins of this cluster's clients, so the brokers may not know them
+	// Swapped is set if Lockstep swaps the logins of this cluster's clients. The clients' own credentials might then not work at the
+	// brokers.
+	Swapped bool
 }
 
 // Judge returns the verdict.
@@ -157,8 +160,9 @@ func sumShares(c *LedgerCounts, reports []*Report, now time.Time) *mirrorTotals 
 	j.Mirror = Mirror{Name: c.Name, WaveOf: c.WaveOf, States: c.states, StoppedTopics: c.stoppedTopics.n, Owners: map[int32]string{}}
 	j.Topics = c.topics.n
 	j.Partitions = c.measured + c.stopping
-	// Work is assigned to instances by partition of the ledger topic. The instance with the newest report on a ledger partition counts as
-	// its owner. If no report covers a mirrored partition, the loss of that partition is unknown.
+	// Find out which instance measures each mirrored partition. The mirrored partitions are assigned to instances in sets, one set for each
+	// partition of the ledger topic. Each set is attributed to the instance with the newest report that covers it. For partitions that no
+	// report covers, it is unknown how many records a failover would lose.
 	uncovered := c.byLedgerPartition
 	for _, r := range slices.SortedFunc(slices.Values(reports), func(a, b *Report) int { return b.At.Compare(a.At) }) {
 		s, owns := r.Shares[c.Name], 0
@@ -211,7 +215,9 @@ func (j *mirrorTotals) add(r *Report, s *Share, owns int, now time.Time) {
 		})
 		return
 	}
-	if r.At.Before(now) { // the instance may have been killed since its report, and lost the records in its memory
+	if r.At.Before(now) {
+		// The instance may have been killed since it wrote its report. Records that were waiting in its memory behind an open transaction
+		// would then be gone. So move back the time up to which the copy counts as complete.
 		j.safe = earliest(j.safe, latest(s.Stored, s.Safe.Add(-timing.MaxUnspooledTime)))
 	}
 	j.safe = earliest(j.safe, s.Safe)
@@ -241,7 +247,8 @@ func (j *mirrorTotals) addUnmeasured(uncovered []int) {
 	}})
 }
 
-// computeFigures converts the summed times into the verdict's figures. It also adds the troubles that show only in the totals.
+// computeFigures computes the numbers that the verdict shows, such as how many seconds of writes a failover would lose. Call it after all
+// instances' reports have been added up. It also adds the problems that concern the mirror as a whole, such as an unreachable source.
 func (j *mirrorTotals) computeFigures(now time.Time) {
 	// If the destination's retention has deleted copied records, the loss can't be stated as "at most so many seconds of writes".
 	trimmed := slices.ContainsFunc(j.findings, func(f Finding) bool { return f.Kind == KindRetention })
@@ -255,8 +262,8 @@ func (j *mirrorTotals) computeFigures(now time.Time) {
 	// The source counts as unreachable if two things are true. No partition gets responses from the source, and an instance has reported
 	// why its requests fail.
 	away := j.responding == 0 && j.sourceError != ""
-	// An unreachable source is a trouble only while the mirror needs the source. That is the case while some partitions have not begun to
-	// fail over (measured), and while the mirror has no partitions yet (States is empty).
+	// An unreachable source is a problem only while the mirror needs the source. The mirror needs it if some partitions have not begun to
+	// fail over, or if the mirror has no partitions yet. counts.measured is the number of partitions that have not begun to fail over.
 	needsSource := j.counts.measured > 0 || len(j.States) == 0
 	if away && needsSource {
 		j.addSourceUnreachable()
@@ -282,8 +289,11 @@ func (j *mirrorTotals) computeFigures(now time.Time) {
 	}
 }
 
-// addBehind adds a problem if the mirror is too far behind. It checks, in this order, the copied records, the list of the source's topics,
-// the topics not copied yet, and the group offsets. Only the first problem is added.
+// addBehind adds a problem if the mirror is too far behind. It adds only the first of these that applies:
+//   - The copy has not reached the source's end for too long.
+//   - The source has not listed its topics for too long, so new topics may be missing.
+//   - A selected topic has waited too long for its copy to begin.
+//   - The groups' offsets have not been copied for too long.
 func (j *mirrorTotals) addBehind(now time.Time) {
 	describe := j.counts.Command("describe")
 	back := now.Sub(j.groups.Safe)
@@ -316,7 +326,8 @@ func (j *mirrorTotals) addBehind(now time.Time) {
 	}
 }
 
-// addSourceUnreachable replaces the partitions' source errors with one trouble that states their common cause.
+// addSourceUnreachable adds "source unreachable" to the mirror's list of problems. It removes the single partitions' errors in reading from
+// the source, because they all have this one cause.
 func (j *mirrorTotals) addSourceUnreachable() {
 	j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Kind == KindSource })
 	t := Trouble{
@@ -358,7 +369,9 @@ func overall(mirrors []Mirror) Verdict {
 		v.Text = v.Headline + ": " + v.lossText(v.Headline)
 		v.Advice = ""
 		v.Command = nil
-		if v.Next.Command.Ours() && v.Next.Command[1] == "switch" { // the command would move only one of the mirrors or waves
+		if v.Next.Command.Ours() && v.Next.Command[1] == "switch" {
+			// The next step so far is a switch command for only one mirror or wave. This verdict covers several, so refer to their own
+			// lines instead.
 			v.Next = Step{Text: "The waves' lines below say which of them can move."}
 		}
 	}

@@ -18,25 +18,27 @@ import (
 // entries show. Every instance can compute the summary from its own copy of the ledger.
 type LedgerCounts struct {
 	Name string
-	// WaveOf is the name of the wave's mirror, if these counts are for a wave.
+	// WaveOf is set if these counts are for a wave. It is the name of the mirror that the wave belongs to.
 	WaveOf string
 	// Deleted is set if an operator has deleted the mirror for good.
 	Deleted bool
-	// Retired is set if a switch has moved the mirror's clients to the destination, and the configuration file no longer has any mirror.
+	// Retired is set at the end of a migration. A switch has moved the clients to the destination, and the operator has removed all mirrors
+	// from the configuration file.
 	Retired bool
 	// Front says that clients reach the source through Lockstep, so that a switch can move them.
 	Front bool
 	// TwoSites is set if one installation runs at both sites, so that there is no separate Lockstep at the other site.
 	TwoSites bool
 	Findings Findings
-	// Losses lists the sudden losses of many groups, ACLs, group configs or quotas on the source.
+	// Losses lists the cases in which many groups, ACLs, group configs or quotas have vanished from the source at once. The destination
+	// keeps its copies of them until an operator accepts the loss.
 	Losses []*lossnote.Loss
 	// Replaced is set if a topic was deleted and created again on the source, and the destination still keeps the copy of the old topic.
 	Replaced bool
 	// EmptyFor is how long the mirror has had no partition.
 	EmptyFor time.Duration
-	// FirstCopy is computed by Count. Progressing is set if FirstCopy has changed within [StallAfter], or if the instance started less than
-	// StallAfter ago.
+	// FirstCopy is the progress of the partitions that have never caught up with the source. Count computes it. Progressing is set if these
+	// partitions have advanced within [StallAfter], or if the instance started less than StallAfter ago.
 	FirstCopy   FirstCopy
 	Progressing bool
 
@@ -77,8 +79,8 @@ func (e PartitionFacts) isAligning() bool {
 		// The partition has an error, or has made no progress for too long.
 		return false
 	}
-	// The partition is in LOG_ALIGNMENT, or will enter that state when its turn comes (FailsBackSoon). The second case follows a switch
-	// that has moved the clients to the source.
+	// The partition is in LOG_ALIGNMENT, or is queued for an automatic failback, which begins with that state (FailsBackSoon). Lockstep
+	// fails partitions back automatically after a switch has returned their clients to the other cluster.
 	return e.Record.State == epoch.StateLogAlignment || e.FailsBackSoon
 }
 
@@ -110,9 +112,11 @@ type PartitionFacts struct {
 	Diverged      int64    // the number of offsets that the source has beyond the point of the failover
 	WaitingFor    []string // the instances that the partition is waiting for
 	Detach        ledger.DetachStep
-	Levelling     bool // set while a detach with unchanged offsets is unfinished
-	Fill          *ledger.Fill
-	StalledFor    time.Duration // how long the partition has been between two states without progress
+	// Levelling is set while an unfinished detach brings the offsets that clients see level with the brokers' offsets. Only topics with
+	// same_offsets are detached in this way.
+	Levelling  bool
+	Fill       *ledger.Fill
+	StalledFor time.Duration // how long the partition has been between two states without progress
 }
 
 // Count adds a partition, whose ledger entry must be readable. Partitions must be added in the order of their topics.
@@ -165,8 +169,8 @@ func (c *LedgerCounts) Count(e PartitionFacts) {
 	}
 	next := len(c.Findings)
 	name := nameOf(e.Partition)
-	// A fill is a step of a first copy, and ends by itself. So does a LOG_ALIGNMENT that has not stalled. For such a transient problem, the
-	// verdict advises the operator to wait instead of mending anything.
+	// Two problems end by themselves: a running fill, and a LOG_ALIGNMENT that has not stalled. Both are normal steps before a partition is
+	// copied. For such a transient problem, the verdict advises the operator to wait instead of mending anything.
 	transient := t.Kind == KindFill || (t.Kind == KindWaiting && e.isAligning())
 	c.Findings.add("partition", name, transient, t)
 	isFirst := len(c.Findings) > next // similar problems are merged, and the merged entry keeps only the cause of its first partition

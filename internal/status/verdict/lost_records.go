@@ -14,8 +14,10 @@ const (
 	IncidentLife = time.Hour
 )
 
-// addIncidents adds problems for records that were lost although the partition is mirrored normally. Either a producer wrote the records
-// directly to the destination's brokers, or the source deleted them before they were mirrored.
+// addIncidents adds a problem for each of two ways in which a healthy partition can lose records:
+//   - A producer has written directly to the destination's brokers. The records were acknowledged, but Lockstep hides them from its
+//     clients.
+//   - The source has deleted records before they were mirrored.
 func (fs *Findings) addIncidents(r *Reading, now time.Time) {
 	if age := now.Sub(r.Direct); age < IncidentLife {
 		fs.Add("partition", nameOf(r.Entry), Trouble{

@@ -137,8 +137,9 @@ func (s *Sample) lagTrouble(r *Reading, loss time.Duration) Trouble {
 	return t
 }
 
-// openTxnTrouble returns the trouble for an open transaction on the source. The trouble is only a warning, because a failover keeps the
-// records that other producers have committed after the transaction began.
+// openTxnTrouble returns the problem to report for an open transaction on the source. The problem is only a warning, because the
+// transaction doesn't make a failover lose committed records. A failover leaves that transaction out, and keeps what other producers have
+// committed since it began.
 func openTxnTrouble(r *Reading, now time.Time) Trouble {
 	h, p := r.Held, r.Entry
 	const tool = "kafka-transactions.sh --bootstrap-server SOURCE:9092"

@@ -56,7 +56,8 @@ type Backlog struct {
 	Why Trouble `json:"why,omitzero"`
 }
 
-// join adds another instance's backlog. The instances copy in parallel, so the slowest instance determines the time.
+// join adds another instance's backlog to b. The bytes and rates are summed. The time to catch up is that of the slower instance, because
+// the instances copy in parallel.
 func (b *Backlog) join(o Backlog) {
 	bytes := b.Bytes + o.Bytes
 	rate := b.Rate + o.Rate
@@ -83,11 +84,16 @@ type backlogPart struct{ bytes, rate float64 }
 type backlogSum struct {
 	Backlog
 	slow, quick backlogPart
-	worst       float64 // the missing bytes of the partition in Why; infinite if that partition has stalled
+	// worst is the most bytes that any one partition has left to copy, or infinity if a partition has stalled. Backlog.Why describes that
+	// partition's problem.
+	worst float64
 }
 
-// add counts a partition. t is the partition's problem, and may be empty. If the partition is expected to keep its measured rate, its
-// missing bytes are added to b.slow. If at least assumedRate can be expected, the bytes are added to b.quick.
+// add adds a partition's uncopied bytes to one of two sums, from which the time to catch up is estimated:
+//   - b.slow is for partitions that are really lagging. They are expected to keep their measured rate.
+//   - b.quick is for partitions that nothing slows down in a failover. They are expected to reach at least assumedRate.
+//
+// A stalled partition goes into neither sum. t is the partition's problem, and may be empty.
 func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	if r.Records <= 0 || !isCopying(r.Entry.Record.State) {
 		return
@@ -109,7 +115,8 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 		b.Limited = true
 		b.quick.bytes += bytes
 	case !lagging || r.Held != nil:
-		// an open transaction doesn't make the copy slow, because a switch deals with open transactions first
+		// The partition is not lagging, or its records only wait behind an open transaction (r.Held). A switch deals with open transactions
+		// first, so these records can be expected to arrive at full speed.
 		b.quick = backlogPart{b.quick.bytes + bytes, b.quick.rate + max(r.Rate, 0)}
 	case r.Still >= StallAfter, r.Still >= s.Quiet && t.Kind != KindBehind:
 		weight = math.Inf(1)
@@ -117,8 +124,8 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 		// The partition has only just begun to catch up, so it has no measured rate yet.
 		b.quick.bytes += bytes
 	case r.Safe.IsZero() && bytes <= oneFetch && unhindered:
-		// The copy has not been seen at the source's end yet, but lacks only one fetch. The rate measured so far is only the producers'
-		// rate, and would overstate the time.
+		// The copy has not reached the source's end yet, but one more fetch will get it there. The rate measured so far is only the rate at
+		// which producers write. Using that rate would overstate the time to catch up.
 		b.quick.bytes += bytes
 	default:
 		b.slow = backlogPart{b.slow.bytes + max(bytes, 1), b.slow.rate + r.Pace}
@@ -164,14 +171,15 @@ func (b *Backlog) Amount() string {
 // estimate how long catching up will take, and to explain delays.
 type Progress struct {
 	Backlog Backlog
-	// StalledFor maps the name of each partition that is between two states to its time without progress.
+	// StalledFor says how long each partition with unfinished work, such as a failover or a fill, has made no progress. The key is the
+	// partition's name.
 	StalledFor map[string]time.Duration
 	// Troubles lists the mirror's troubles, the most urgent first.
 	Troubles []Trouble
 }
 
-// StallText says how long the given partitions have all been stalled. The result is empty if any of them makes progress, because the
-// partitions may be taking turns.
+// StallText returns the phrase "nothing has moved for …" if all of the given partitions have stalled. If any of them makes progress, the
+// result is empty. Lockstep may work on only a few partitions at a time, so the others may just be waiting.
 func (p *Progress) StallText(partitions []string) string {
 	least := time.Duration(0)
 	for i, name := range partitions {

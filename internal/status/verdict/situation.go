@@ -123,7 +123,8 @@ func (j *mirrorTotals) decide(findings Findings, recentlyStarted bool) {
 	// own headline, because a plain "not ready" would discourage the operator from moving the clients to the copy.
 	lost, others := splitByKind(blockers, KindSourceLoss)
 	notReady := j.State == NotNow || j.State == Unknown
-	// The headline "Failing over" must stay if some partitions are failing over (c.stopping) and none is mirrored any more (c.measured).
+	// Don't replace the headline "Failing over" below. A mirror has that headline if some partitions are failing over, and no partition is
+	// still being mirrored. c.stopping counts the first kind of partition, and c.measured the second.
 	notFailingOver := c.measured > 0 || c.stopping == 0
 	if len(lost) > 0 && notReady && notFailingOver {
 		j.State = NotNow
@@ -206,7 +207,8 @@ type SiteFacts struct {
 	// These fields describe the ledger of the cluster From. When that cluster stops responding, FromSilent becomes true well before
 	// FromReadable becomes false.
 	FromReadable, FromSilent, FromLedgerReplaced bool
-	// Troubles are added to the verdict's own troubles. Starting lists further troubles, which are normal while an instance starts.
+	// Troubles and Starting both list problems to add to the verdict. The field Starting has the problems that are normal while an instance
+	// starts, and the field Troubles has all others.
 	Troubles, Starting []Trouble
 }
 
@@ -266,7 +268,8 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 		notReady = "Not ready to move"
 	}
 	unread, _ := splitByKind(own, KindSource) // the serious problems that are errors in reading from the source
-	// The cluster in use has stopped responding. A cluster that has come back without its ledger doesn't count as silent.
+	// The cluster in use has stopped responding. s.FromSilent only says that its ledger can't be read, which can also happen when the
+	// cluster is running but has lost its ledger. So that case is excluded.
 	inUseSilent := s.FromHasClients && s.FromSilent && !s.FromLedgerReplaced
 	// The ledger of cluster s.To is up to date, but shows no partition that is copied into that cluster.
 	nothingFollows := s.Read && v.Partitions == 0
@@ -278,8 +281,8 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 		v.general = true
 	case v.State == SourceGone:
 	case inUseSilent && v.sourceSilent && len(unread) > 0:
-		// The cluster in use has stopped responding, both for its ledger and for all mirrored partitions, and the mirror reports errors
-		// about it. The mirror takes longer to conclude that its source is gone. Report the silence now, because the operator would read
+		// The cluster in use seems to be down: its ledger can't be read, and no mirrored partition gets a response. The mirror reports
+		// errors, but has not concluded yet that its source is gone. Say now that the cluster is silent, because the operator would read
 		// "not ready" as "don't fail over".
 		v.setHeadline(IsGone, "Cluster "+s.From+" silent for "+Duration(v.SourceSilentSeconds), v.lossBoundsText(), Step{
 			ifDown, problem.Run("switch --to", s.To, "--lost"),
@@ -321,9 +324,10 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 		})
 	}
 	v.flagSerious(v.serious)
-	// Cluster s.To is back and waits for a failback, and correctState has put that failback into Advice and Command. The failback becomes
-	// the next step, with two exceptions. The operator may first have to choose a cluster (Disputed), or to mend something that stops the
-	// clients or the failback.
+	// If cluster s.To is back and waits for a failback, v.Advice and v.Command already suggest that failback. Make it the operator's next
+	// step too, unless something else must come first:
+	//   - The operator must choose which cluster keeps the clients (s.Disputed).
+	//   - A problem keeps clients from working, or would make the failback fail.
 	failbackDue := s.Read && s.ToAwaitsFailback && !s.Disputed
 	if v.State == NotNow && failbackDue && !slices.ContainsFunc(v.serious, comesBeforeFailback) {
 		v.Next = Step{v.Advice, v.Command}
@@ -345,13 +349,15 @@ func (v *Verdict) describeRefused(s *SiteFacts, copyReady bool) {
 	v.general = len(others) == 0
 }
 
-// comesBeforeFailback reports whether a trouble stops the clients, or would stop a failback. Any other trouble may be resolved by the
-// failback.
+// comesBeforeFailback reports whether the operator must mend a problem before a failback. That is so if the problem keeps clients from
+// working, or would make the failback fail. Other problems can wait, because the failback might resolve them.
 func comesBeforeFailback(t Trouble) bool {
 	return slices.Contains([]string{needs.KindRefused, KindFront, KindHeld, KindLedger, KindSite}, t.Kind)
 }
 
-// correctState adjusts the fields that scripts read (State, Advice and Command) to the state of both clusters.
+// correctState corrects a verdict that was computed from only one cluster's ledger. It sets State to NotNow if the facts about both
+// clusters show an obstacle, such as both clusters taking writes or a pending failback. It changes Advice and Command to match, because
+// scripts read these three fields.
 func (v *Verdict) correctState(s *SiteFacts, blocked bool) {
 	switch {
 	case s.Disputed, blocked && v.State == Ready && !s.ToAwaitsFailback:
@@ -376,7 +382,8 @@ func (v *Verdict) correctState(s *SiteFacts, blocked bool) {
 	}
 }
 
-// isPlannedSwitch reports whether c is Lockstep's switch command without --source-lost.
+// isPlannedSwitch reports whether c is the command for a planned switch, that is, `lockstep switch` without --source-lost. That flag is the
+// older spelling of --to destination --lost.
 func isPlannedSwitch(c problem.Command) bool {
 	return c.Ours() && c[1] == "switch" && !slices.Contains(c, "--source-lost")
 }
@@ -413,8 +420,9 @@ func (v *Verdict) describeMoved(s *SiteFacts) {
 	}
 }
 
-// DescribeLostLedger replaces the verdict when waves are on both clusters, and one cluster has lost its ledger. The lost ledger is then the
-// root cause, no matter which wave supplied the headline.
+// DescribeLostLedger makes the verdict's first line say that a cluster has lost its ledger, and advises a switch to the other cluster. Use
+// it when the waves' clients are spread over both clusters. The first line would otherwise describe one wave's problem, although the lost
+// ledger is the root cause.
 func (res *Result) DescribeLostLedger(cluster, other string) {
 	res.State = NotNow
 	res.setHeadline(IsNotReady, "Cluster "+cluster+" has come back without its ledger", "the fronts are shut for its waves",
@@ -429,7 +437,8 @@ func (res *Result) troubleCommands() (all problem.Commands) {
 	return all
 }
 
-// ListCommands sets res.Commands. Call it after the last change to the troubles.
+// ListCommands stores in res.Commands the command lines that the verdict's problems suggest to the operator. Call it after the last change
+// to res.Troubles.
 func (res *Result) ListCommands() { res.Commands = res.troubleCommands() }
 
 // Reword applies w to all texts and commands of the result, so that they use the clusters' configured names.

@@ -21,11 +21,13 @@ type Coverage struct {
 	// Uncopied counts the listed topics that have a partition which is not being copied. Names has the first few of these topics.
 	Uncopied int      `json:"uncopied,omitempty"`
 	Names    []string `json:"names,omitempty"`
-	// Since is a time before which the uncopied partitions had no records. It is zero unless such a time is known for all of them.
+	// Since is a time at which none of the uncopied partitions existed yet. So leaving them out loses no record that is older than Since.
+	// Since is zero if the age of any of these partitions is unknown.
 	Since time.Time `json:"since,omitzero"`
 }
 
-// Add counts a topic whose uncopied partitions were created after since. since is zero if their age is unknown.
+// Add adds a topic to the topics that are not fully copied yet. The argument since is a time at which the topic's uncopied partitions did
+// not exist yet, or zero if their age is unknown.
 func (c *Coverage) Add(topic string, since time.Time) {
 	if c.Uncopied == 0 || since.Before(c.Since) {
 		c.Since = since
@@ -36,8 +38,8 @@ func (c *Coverage) Add(topic string, since time.Time) {
 	}
 }
 
-// Until returns the time up to which the ledger is known to cover the source. Every record that the source acknowledged before that time is
-// in a partition that the ledger has. The result is zero if there is no such time.
+// Until returns the time up to which the mirror is known to have missed no partition. Every record that the source acknowledged before that
+// time is in a partition that is being copied. The result is zero if there is no such time.
 func (c Coverage) Until() time.Time {
 	if c.Uncopied == 0 {
 		return c.Listed
@@ -54,7 +56,8 @@ func (c Coverage) Topics() string {
 	return "topic " + names
 }
 
-// newestCoverage returns the mirror's Coverage from the report that is based on the newest list of topics.
+// newestCoverage returns which of a mirror's topics are not copied yet. Each instance's report says this, based on that instance's list of
+// the source's topics. newestCoverage uses the report whose list is the newest.
 func newestCoverage(reports []*Report, mirror string) (newest Coverage) {
 	for _, r := range reports {
 		c := r.Shares[mirror].Coverage
@@ -65,9 +68,10 @@ func newestCoverage(reports []*Report, mirror string) (newest Coverage) {
 	return newest
 }
 
-// CoverageOf combines the instances' reports on which of a mirror's topics are not copied yet. It starts from the report with the newest
-// list of the source's topics. But the instance that wrote this report may have died, and the ledger may have changed since. So a worse
-// result from a running instance takes precedence.
+// CoverageOf returns which of a mirror's topics are not copied yet, according to all instances' reports. Normally it uses the report with
+// the newest list of the source's topics. That report can be outdated, because its instance may have died and the ledger may have changed
+// since. So a running instance's report is used instead if it shows uncopied topics that the first report lacks altogether, or that may be
+// older.
 func CoverageOf(reports []*Report, mirror string, now time.Time) Coverage {
 	joined := newestCoverage(reports, mirror)
 	for _, r := range byInstance(reports) {
@@ -83,8 +87,8 @@ func CoverageOf(reports []*Report, mirror string, now time.Time) Coverage {
 	return joined
 }
 
-// NotCopiedYet returns the problem to report for a source topic that the mirror is still setting up. It is not used for a topic that was
-// created just now.
+// NotCopiedYet returns the problem to report for a source topic that the mirror is still setting up, if the topic's age is unknown. A topic
+// that is known to be new needs no such problem, because its age limits what a failover would lose ([Coverage.Until]).
 func NotCopiedYet() Trouble {
 	return Trouble{
 		Kind: KindUnmeasured, Blocks: true, Title: "not copied yet", Cause: "the source has them, and the mirror is still setting them up",

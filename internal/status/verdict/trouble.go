@@ -48,15 +48,15 @@ const (
 	KindFront    = "front"
 )
 
-// AffectsClusterInUse reports whether a problem matters if it is found on the cluster that has the clients. For example, nothing is
-// mirrored into that cluster, but that is normal.
+// AffectsClusterInUse reports whether the verdict should show a problem that was found on the cluster that has the clients. Most problems
+// are about the copy, and don't matter on that cluster. For example, it is normal that nothing is mirrored into it.
 func AffectsClusterInUse(t Trouble) bool {
 	return slices.Contains([]string{
 		KindLedger, KindLedgerConfig, KindFailed, KindDiverged, KindDetach, KindUnwritable, KindDroppedCommits, needs.KindRefused,
 	}, t.Kind)
 }
 
-// AwaitsFailback reports whether a trouble is about topics that are mirrored only after a failback.
+// AwaitsFailback reports whether the problem t says that some topics won't be mirrored until an operator fails them back.
 func AwaitsFailback(t Trouble) bool {
 	return t.Kind == KindTopicFailed && t.Command.Ours() && t.Command[1] == "failback"
 }
@@ -78,8 +78,9 @@ func rank(t *Trouble) int {
 	return slices.Index(order, t.Kind)
 }
 
-// Finding is a problem for the verdict, while the partitions or topics that have the problem are still being counted. If Noun is set, the
-// problem's final title will begin with the count and the noun, as in "5 partitions behind".
+// Finding is one problem, together with a running count of the partitions or topics that have it. When counting is done, each Finding
+// becomes an entry in the verdict's list of problems. If Noun is set, the entry's title begins with the count and the noun, as in "5
+// partitions behind".
 type Finding struct {
 	Trouble
 	Noun string `json:"noun,omitempty"`
@@ -96,12 +97,13 @@ type Findings []Finding
 // These constants limit the size of a list of findings.
 const (
 	maxWhere  = 3
-	maxCauses = 3 // the most entries that have the same title and different causes
+	maxCauses = 3 // A problem with several different causes is listed once for each cause, but at most maxCauses times.
 	maxText   = 600
 )
 
-// Add counts t for one partition or topic. noun is the kind of object, such as "topic", and name is its name. Both are empty if t is not
-// about a single object.
+// Add adds the problem t of one partition or topic to the list. If the list already has a similar problem, Add only raises that problem's
+// count of affected objects. noun is the kind of object, such as "topic", and name is its name. Both are empty if t is not about a single
+// object.
 func (fs *Findings) Add(noun, name string, t Trouble) { fs.add(noun, name, false, t) }
 
 func (fs *Findings) add(noun, name string, transient bool, t Trouble) {
@@ -137,12 +139,14 @@ func (fs *Findings) join(f Finding) *Finding {
 		transient := to.transient && f.transient // transient findings are merged even if their causes differ
 		mayStayApart := causes < maxCauses && !transient
 		if mayStayApart && to.Cause != f.Cause && to.normalisedCause() != f.normalisedCause() {
-			// The causes differ in more than numbers and names, and an entry shows only its first cause. So f gets an entry of its own, up
-			// to maxCauses entries for a title.
+			// The two problems have different causes, even if numbers and names in the text are ignored. A merged problem shows only one
+			// cause, so merging would hide the cause of f. So f is listed separately, unless the list already has maxCauses problems with
+			// this title.
 			continue
 		}
 		if to.Cause == f.Cause && to.Remedy == f.Remedy {
-			// A finding that was read from the ledger has no list of suggested commands, so add the commands that f has.
+			// The existing finding (to) may have come from the ledger, which doesn't store the list of suggested commands. f has the same
+			// text, so take the commands from f.
 			to.Named.Add(f.Named...)
 		}
 		to.Blocks = to.Blocks || f.Blocks
@@ -208,7 +212,8 @@ func restoredCommands(t Trouble) problem.Commands {
 	return stored.Warning(t.Cause, t.Mirror, t.Kind)
 }
 
-// troubles converts the findings into a mirror's finished troubles, with the counts in their titles and the most urgent first.
+// troubles converts the findings into the list of problems that the verdict shows for a mirror, the most urgent first. It puts the number
+// of affected partitions or topics into each title, as in "5 partitions behind".
 func (fs *Findings) troubles(mirror string) []Trouble {
 	out := make([]Trouble, 0, len(*fs))
 	for _, f := range *fs {

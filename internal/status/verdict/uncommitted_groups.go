@@ -8,8 +8,9 @@ import (
 // KindUncommitted is the kind of the warning that running consumers own partitions for which their group has committed no offset.
 const KindUncommitted = "uncommitted"
 
-// CountUncommitted adds a finding for each group whose consumers own partitions without a committed offset. The finding is only a warning,
-// because a restart of these consumers would skip records just as a failover would.
+// CountUncommitted adds a warning for each group whose consumers own partitions without a committed offset. After a failover, these
+// consumers would begin where auto.offset.reset says, and so may skip records. That doesn't block a failover, because an ordinary restart
+// of the consumers has the same risk.
 func (c *LedgerCounts) CountUncommitted(groups []string) {
 	for _, name := range groups {
 		c.Findings.Add("group", problem.Name(name, 200), Trouble{

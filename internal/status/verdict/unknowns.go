@@ -2,9 +2,9 @@ package verdict
 
 import "github.com/lockstep-kafka/lockstep/internal/problem"
 
-// AddUnknowns adds a caveat to each Ready verdict that advises a switch. The caveat lists the conditions that Lockstep could not check, and
-// that could stop the clients on the other cluster. The state stays Ready, because scripts and alerts use the state to monitor the copy.
-// Call AddUnknowns last, after the mirrors' verdicts have been summed up.
+// AddUnknowns adds a caveat to each "ready" verdict that advises a switch. The caveat lists what Lockstep could not check, if that could
+// keep clients from working after the switch. The verdict's State field stays Ready, because scripts and alerts use that field to monitor
+// the copy. Call AddUnknowns last, after the mirrors' verdicts have been summed up.
 func (res *Result) AddUnknowns(unknownsOf func(mirror string) []string) {
 	var all []string
 	var check problem.Command

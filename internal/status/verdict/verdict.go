@@ -48,8 +48,9 @@ const (
 type Verdict struct {
 	State State  `json:"state"`
 	Text  string `json:"text"`
-	// Headline is the beginning of Text. Serious is set if a problem won't end by itself, and is not normal in the current Situation.
-	// Earlier releases don't send Situation, Headline, Serious and Next.
+	// Situation is a one-word code for the circumstances, such as "starting" or "copying". Headline describes them for the operator, and is
+	// the beginning of Text. Serious is set if some problem won't end by itself, and is not to be expected in these circumstances. Earlier
+	// releases don't send Situation, Headline, Serious and Next.
 	Situation Situation `json:"situation"`
 	Headline  string    `json:"headline"`
 	Serious   bool      `json:"serious"`
@@ -89,7 +90,8 @@ type Mirror struct {
 	States         map[string]int `json:"states"`
 	StoppedTopics  int            `json:"stopped_topics"`
 	BytesPerSecond float64        `json:"bytes_per_second"`
-	// Owners maps each ledger partition to the instance that has last reported on it.
+	// Owners says which instance mirrors which partitions, according to the newest status reports. The mirrored partitions are assigned in
+	// sets, one set for each partition of the ledger topic. The key is the number of that ledger partition.
 	Owners   map[int32]string `json:"-"`
 	Backlog  Backlog          `json:"-"`
 	Coverage Coverage         `json:"-"`

@@ -63,12 +63,15 @@ func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 	return all
 }
 
-// KindUnwritable is the kind of the trouble that [Unwritable] returns.
+// KindUnwritable is the kind of the problem that a topic is still read-only on the cluster to which its clients have moved.
 const KindUnwritable = "unwritable"
 
 // Unwritable returns the problem to report for a topic that is still mirrored although its mirror's clients have moved to the destination.
-// The topic is read-only for those clients. With waves, the problem makes the verdict "not ready", because all producers connect through
-// the fronts. Without waves, it is only a warning, because the topic's producers may be using the source's brokers directly.
+// The topic is read-only for those clients.
+//
+// If the mirror has no waves, the problem is only a warning, because the topic's producers may be using the source's brokers directly. A
+// mirror with waves is assumed to have all its producers behind the fronts, where they are refused. The problem then makes the verdict "not
+// ready".
 func Unwritable(topic string, c *LedgerCounts, inWaves bool) Trouble {
 	return Trouble{
 		Kind: KindUnwritable, Blocks: inWaves, Title: "read-only for the clients that have moved",

@@ -26,6 +26,6 @@ type ZeroLoss struct {
 	LiftedUntil time.Time `json:"lifted_until,omitzero"`
 }
 
-// Counted converts the collected findings about a mirror into finished problems, with the counts in their titles. It is for a caller that
-// adds problems to a finished verdict.
+// Counted converts the findings about a mirror into problems as the verdict shows them. Each title gets the number of affected partitions
+// or topics, as in "5 partitions behind". Use Counted to add problems to a verdict that [Judge] has already returned.
 func (fs *Findings) Counted(mirror string) []Trouble { return fs.troubles(mirror) }

@@ -33,7 +33,8 @@ func (s *switchLeader) awaitedAcks(mirror string, lost bool) map[string]ledger.S
 		}
 	}
 
-	// The fronts of the source's other mirrors and waves must refuse the topics that move (W30).
+	// The switch also waits for the fronts of the source's other mirrors and waves, because these fronts must begin to refuse requests for
+	// the topics that move (W30).
 	for _, name := range siblings {
 		for id := range s.Fronts(name) {
 			out[id] = members[id]
@@ -127,9 +128,9 @@ func silentWarning(ids []string) string {
 		"end them, or take them out of the clients' address"
 }
 
-// slowWritesRemedy is the advice for the operator when a client's pending writes delay the state FENCED. Waiting helps, because a front
-// forwards writes only as fast as the broker reads them. So the writes that the client sent before the broker first throttled it eventually
-// finish.
+// slowWritesRemedy is the advice for the operator when a switch has to wait for writes that a broker has not read yet. This happens when
+// the broker throttles a client that exceeds its quota. Such a backlog clears by itself, because the front forwards a throttled client's
+// further writes only as fast as the broker reads them.
 const slowWritesRemedy = "switch when the broker has taken them, or stop that client or raise its quota"
 
 // plannedInstancesGate checks whether the instances are ready for a planned switch.

@@ -128,8 +128,8 @@ func (s *Service) translateRequest(req switchover.Request) (*switchLeader, reque
 		return nil, r, badRequest("--max-pause is out of range", "choose at most "+longestPause.String())
 	case r.Lost && arrives:
 		if r.Mirror == s.Whole || l.IsWave(r.Mirror) {
-			// A switch with --lost moves the whole mirror and all its waves, whichever of them the request specifies. Begin with the first
-			// mirror or wave that needs to be switched. The mirror comes before its waves, because the mirror's switch lifts the hold.
+			// A switch with --lost always moves the mirror and all its waves, even if the request specifies only one wave. Begin with the
+			// first of them that needs to be switched. The mirror comes before its waves, because the mirror's switch lifts the hold.
 			all := append([]string{s.Whole}, l.Selection(s.Whole).Waves()...)
 			if i := slices.IndexFunc(all, l.otherCluster(nil).needsLostSwitch); i >= 0 {
 				r.Mirror = cmp.Or(all[i], r.Mirror)
@@ -143,14 +143,14 @@ func badRequest(cause, remedy string) error {
 	return &control.Error{Kind: control.BadRequest, Cause: cause, Remedy: remedy}
 }
 
-// reportingLeader returns the switchLeader that ran the mirror's newest switch to the cluster called to, and the mirror's name. If to is
-// empty, switches in both directions are considered.
+// reportingLeader finds the part of this instance that has the report of a mirror's newest switch. The parameter `to` is the name of the
+// cluster that the switch led to, or empty for either cluster. The second result is the mirror's name, with the default filled in.
 func (s *Service) reportingLeader(mirror, to string) (*switchLeader, string, error) {
 	l, r, err := s.translateRequest(switchover.Request{Mirror: mirror, To: to})
 
-	// Only the switchLeader that ran a switch has the switch's report. If to is empty, translateRequest has chosen the second cluster, but
-	// the first cluster's switchLeader may have run the newest switch. That is the case if the second cluster's state is only a copy
-	// (Leader is set), or belongs to an earlier attempt.
+	// Each cluster has its own switchLeader, and only the one that ran a switch has its report. Without a cluster's name, translateRequest
+	// has chosen sites.Second, so check whether sites.First ran the newest switch instead. There are two signs of that. The ledger of
+	// sites.Second has copied its state from the other ledger, which sets the field Leader. Or sites.First has the higher attempt number.
 	states := s.States(r.Mirror)
 	firstLedLast := states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt
 	if to == "" && firstLedLast {

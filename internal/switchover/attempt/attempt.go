@@ -33,22 +33,27 @@ type attempt struct {
 	m        *switchover.Mirror
 	req      request
 	from, to attemptCluster
-	other    otherCluster // other is the cluster, either from or to, whose ledger doesn't decide the switch.
+	// Each state of the switch is first stored in one cluster's ledger. The field other represents the remaining cluster, which may be the
+	// one that the clients leave or the one that they move to.
+	other otherCluster
 	// copyRequest holds the options for completing the copy. They come from the operator's request, the gates and the fronts.
 	copyRequest followRequest
 	st          ledger.Switch // the newest state that the attempt has stored
 
-	fencedAt       time.Time // when the state FENCED began
-	deadline       time.Time // the time limit for the states FENCED and HELD
-	decidedAt      time.Time
-	failover       *switchFailover // failover is nil unless the clients move to the cluster whose ledger decides the switch.
-	peerResult     failoverResult  // peerResult is the other cluster's response, if the clients move to that cluster.
-	siblingsResult failoverResult  // the result of the work for other mirrors and waves
-	membersResult  failoverResult  // the warnings about groups that move without their members
-	seats          *seating.Mover  // nil unless the switch is planned and the installation has two sites
-	unmirrored     unmirroredReturn
-	prefetched     *prefetchedProducers
-	armedWrites    trackedWrites
+	fencedAt  time.Time // when the state FENCED began
+	deadline  time.Time // the time limit for the states FENCED and HELD
+	decidedAt time.Time
+	failover  *switchFailover // failover is nil unless the clients move to the cluster whose ledger decides the switch.
+	// If the clients move to the cluster in the field other, peerResult is that cluster's response to the request to complete its copy.
+	peerResult failoverResult
+	// siblingsResult is the result of moving the clients' group offsets in topics that belong to other mirrors or waves.
+	siblingsResult failoverResult
+	// membersResult has the warnings about consumer groups that get no seats, so that their consumers lose their partitions.
+	membersResult failoverResult
+	seats         *seating.Mover // nil unless the switch is planned and the installation has two sites
+	unmirrored    unmirroredReturn
+	prefetched    *prefetchedProducers
+	armedWrites   trackedWrites
 	// preFence holds the log ends that were read before the state FENCED. It is nil unless all transactions had ended by then.
 	preFence    *preFenceEnds
 	handover    txnHandover
@@ -60,7 +65,8 @@ type attempt struct {
 	// unmovedTxnIDs are the transactional ids that are used only by the clients of other mirrors and waves. This switch doesn't move those
 	// ids.
 	unmovedTxnIDs map[string]bool
-	// returning is true if the clients have been on the destination before. It is set only if both clusters have a ledger.
+	// returning is true if the clients go back to a cluster that they may have used before this switch. It is computed only if both
+	// clusters have a ledger, and is false otherwise.
 	returning bool
 }
 
@@ -79,7 +85,8 @@ func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report
 	case err != nil:
 		return nil, err
 	case r.Lost && r.To != s.Cluster:
-		// The only ledger is on the lost cluster, so the switch can't be stored in any ledger.
+		// The clients go back to a source that has no ledger, and the destination is lost. So no ledger is left in which to store the
+		// switch.
 		return s.fronts.OpenWithoutLedger(ctx, r.Move)
 	case !r.Lost:
 		if err := s.warmUp(ctx, r, m); err != nil {
@@ -163,14 +170,15 @@ func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report
 	return s.report(r.Mirror)
 }
 
-// bringsClients reports whether r would move the clients from the source to this cluster, while no other switch is under way.
+// bringsClients reports whether two things are true: r requests a switch to this cluster, and the clients are on the source with no switch
+// under way.
 func (s *switchLeader) bringsClients(r request) bool {
 	st := s.State(r.Mirror)
 	return st.Settled() && st.Side == epoch.SideSource && r.To == s.Cluster
 }
 
-// warmUp prepares a planned switch before its check, while no client has to wait yet. It verifies the clients' logins again, connects to
-// the brokers, and makes the mirror look for new topics.
+// warmUp does a planned switch's slow preparations before the gates are checked, so that clients don't wait for them. It tests the clients'
+// swapped logins, connects to the brokers, and makes the mirror look for new topics.
 func (s *switchLeader) warmUp(ctx context.Context, r request, m *switchover.Mirror) (err error) {
 	var clients []*kgo.Client
 	for h := range s.Ledgers {
@@ -188,10 +196,11 @@ func (s *switchLeader) warmUp(ctx context.Context, r request, m *switchover.Mirr
 	return err
 }
 
-// abandon gives an attempt up. It returns nil when the ledger shows that the attempt has ended, whether or not the clients have moved.
+// abandon gives up one attempt at a switch. It returns nil when the ledger shows that the attempt has ended, whether or not the clients
+// have moved.
 //
-// A state whose Leader is set is a copy from the other cluster's ledger, so the state can't be given up in this ledger. If a separate
-// installation serves the other ledger (IsForeign), abandon returns an error that says where to cancel the switch.
+// This ledger may hold only a copy of a switch that runs from the other cluster's ledger. Such a switch can't be given up here. If a
+// separate Lockstep installation runs that switch, abandon returns an error that says where to cancel it.
 func (s *switchLeader) abandon(ctx context.Context, mirror string, attempt int64, why string) error {
 	for {
 		st := s.State(mirror)
@@ -199,7 +208,7 @@ func (s *switchLeader) abandon(ctx context.Context, mirror string, attempt int64
 		case st.Attempt != attempt || st.Settled():
 			return nil // A later attempt has begun, or this attempt has moved the clients or been given up.
 		case st.Leader != "" && !s.IsForeign(st):
-			return nil // A copy of the other site's later state has replaced the attempt.
+			return nil // A later switch from the other site has overwritten this attempt's state in the ledger.
 		case st.Leader != "":
 			return errors.New("the Lockstep in front of the source decides this switch: cancel it there")
 		}
@@ -222,8 +231,8 @@ func (a *attempt) run(ctx context.Context) {
 	}
 	a.beginLostWaves(ctx)
 
-	// The steps are cancelled at once if another instance gives the attempt up or replaces it. If the attempt's first state is already
-	// final (settled), there are no steps to run.
+	// Run the switch's steps, and cancel them at once if another instance gives the attempt up or replaces it. A switch with --lost has no
+	// steps if the ledger already shows the clients on this cluster: its first state is then final.
 	if !a.st.Settled() {
 		a.s.While(ctx, a.m.Mirror, func(st ledger.Switch) bool {
 			return st.Attempt == number && !st.Settled() && st.Leader == ""
@@ -278,7 +287,8 @@ func (a *attempt) runSteps(ctx context.Context) (err error) {
 		return a.explainTimeout(ctx, limit, err)
 	}
 
-	// The four goroutines run concurrently. The first one to fail cancels the other three.
+	// Four tasks run concurrently: completing the copy, moving the transactional ids, moving the group offsets in other mirrors' topics,
+	// and reading the groups' members. The first task to fail cancels the others.
 	var got failoverResult
 	var groups *seating.GroupSnapshot
 	final := a.s.newEndsReader(a.m, a.from.client, a.copyRequest.Skipped)
@@ -335,16 +345,17 @@ func (a *attempt) arm(ctx context.Context) (err error) {
 	return err
 }
 
-// prepare runs in the state ARMED, for the cluster that the clients move to. It has the failover commands stored in advance, and finds the
-// idle topics, which are completely copied and get no writes.
+// prepare does work in the state ARMED, so that clients wait less later. On the cluster that the clients move to, it stores each
+// partition's failover command, which is not carried out yet. It also finds the topics that are completely copied and get no writes.
 func (a *attempt) prepare(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 	defer cancel()
 	return a.to.prepare(ctx, a)
 }
 
-// fence stores FENCED, and waits until every instance has put that state into effect. If the source's log ends were read before then, a
-// write could still be appended after the reading (W7). A switch from a lost source waits only briefly, and only for the fronts.
+// fence stores the state FENCED, and waits until every instance has put that state into effect. Only then is it safe to read the source's
+// log end offsets, because until then a client's write may still be appended (W7). A switch from a lost source waits only briefly, and
+// ignores instances that have no front.
 func (a *attempt) fence(ctx context.Context) error {
 	if err := a.advance(ctx); err != nil {
 		return err
@@ -362,14 +373,16 @@ func (a *attempt) explainTimeout(pause context.Context, limit time.Duration, err
 	if err == nil || !errors.Is(pause.Err(), context.DeadlineExceeded) {
 		return err
 	}
-	if a.siblings != nil { // if waiting for other mirrors used up the time, report that cause instead
+	if a.siblings != nil {
+		// The moving clients may read other mirrors' topics, whose copies must catch up too. If that used up the time, report it as the
+		// cause.
 		err = cmp.Or(a.siblings.slowErr, err)
 	}
 	return fmt.Errorf("clients would have waited longer than %v (--max-pause): %w%s", limit, err, a.backlogHint())
 }
 
-// giveUp tries to give the attempt up, until the ledger shows that the attempt has ended. The final state may still be POINTED, if the
-// write of POINTED succeeded although its response was lost (W8).
+// giveUp abandons this switch. It retries until the ledger shows that the switch has ended. The clients may have moved nevertheless,
+// because an earlier write of the state POINTED may have succeeded although its response was lost (W8).
 func (a *attempt) giveUp(ctx context.Context, cause error) {
 	why := cause.Error()
 	a.updateReport(func(r *switchover.Report) { r.Commands.Add(problem.CommandsOf(cause)...) })
@@ -396,7 +409,8 @@ func (a *attempt) conclude(ctx context.Context) {
 	st := a.s.State(a.m.Mirror)
 	switch {
 	case st.Attempt != a.st.Attempt || st.Leader != "":
-		return // A later attempt, or a copy of the other ledger's state, has replaced this attempt.
+		// A later switch, stored in this ledger or copied from the other cluster's ledger, has overwritten this switch's state.
+		return
 	case outcome(st) != switchover.Switched:
 		return // The clients have not moved.
 	}
@@ -409,7 +423,7 @@ func (a *attempt) conclude(ctx context.Context) {
 	})
 }
 
-// reportResult puts the results of the steps that ran while clients waited into the report. done is true if none of the steps has failed.
+// reportResult updates the switch's report with the data and the warnings that the steps have produced. done is true if no step has failed.
 func (a *attempt) reportResult(got failoverResult, done bool) {
 	got.Warnings = slices.Concat(got.Warnings, a.siblingsResult.Warnings, a.unmirrored.warnings)
 	if len(a.siblingsResult.Warnings) > 0 {
@@ -449,16 +463,18 @@ func (a *attempt) store(ctx context.Context, next ledger.Switch) error {
 	return nil
 }
 
-// propagateState waits until every instance has put the attempt's current state into effect. The other cluster gets the state last, because
-// requests that the fronts have forwarded may still be passing through the Lockstep in front of that cluster.
+// propagateState waits until every instance has put the switch's current state into effect, and then sends the state to the other cluster.
+//
+// The order matters if that cluster has a Lockstep proxy of its own, through which the fronts forward requests. The fronts' last requests
+// must have passed through that proxy before it gets the new state.
 func (a *attempt) propagateState(ctx context.Context) (all trackedWrites, _ error) {
 	if a.req.Lost {
 		a.awaitFrontsBriefly(ctx, a.st)
 		return all, ctx.Err()
 	}
 
-	// With a single ledger, the fronts write their acknowledgements to that ledger. With two sites, the fronts follow the other cluster's
-	// ledger. That cluster's switchLeader then waits for the fronts, when sendState passes it the state.
+	// With a single ledger, the fronts acknowledge the state in that ledger, so wait for them here. With two sites, the fronts use the
+	// ledger of the cluster that the clients leave. The call of sendState below then includes the wait.
 	if a.s.frontsLeader() == a.s {
 		if err := a.s.awaitAcks(ctx, a.m.Mirror, a.st); err != nil {
 			return all, err

@@ -34,16 +34,16 @@ const minEndsWatch = 50 * time.Millisecond
 type failoverResult struct {
 	Topics []string `json:"topics,omitempty"` // the topics whose records the cluster has taken over
 	Data   string   `json:"data,omitempty"`
-	// Facts is the text of Data without the assurance that nothing is missing. If a second Lockstep sends this result and runs an earlier
-	// release, Facts is empty.
+	// Facts is the report's text about the records that have moved. The field Data has the same text, but may add a statement that nothing
+	// is missing. Facts is empty if the result comes from a separate Lockstep installation that runs an earlier release.
 	Facts    string                    `json:"facts,omitempty"`
 	Writers  []switchover.DirectWrites `json:"writers,omitempty"`
 	Warnings []string                  `json:"warnings,omitempty"`
-	// Commands are the `lockstep` commands that the texts above mention. If a second Lockstep sends this result and runs an earlier
-	// release, Commands is empty.
+	// Commands are the `lockstep` commands that the texts above mention. Commands is empty if the result comes from a separate Lockstep
+	// installation that runs an earlier release.
 	Commands problem.Commands `json:"commands,omitempty"`
-	// Instance is the id of the instance that has the [switchFailover] in memory. No other instance can conclude that failover. If a second
-	// Lockstep sends this result and runs an earlier release, Instance is empty.
+	// Instance is the id of the instance that produced this result. Only that instance has the data in memory for the last comparison of
+	// the clusters, after the clients have moved. Instance is empty if the result comes from an earlier release.
 	Instance string `json:"instance,omitempty"`
 
 	raise        int32 // what the fronts must add to the leader epochs; see epoch.Switch
@@ -51,11 +51,11 @@ type failoverResult struct {
 	zeroLossText string
 }
 
-// switchFailover is the part of a switch that completes the copy on the destination and fails it over. It runs in the state FENCED, while
-// the clients' requests wait.
+// switchFailover is the part of a switch that completes the copy on the destination and fails it over. It stores a failover command for
+// each partition in the ledger, and the instance that mirrors the partition carries the command out.
 //
-// It stores a failover command for each partition in the ledger, and the instance that mirrors the partition carries the command out. A
-// partition that has caught up with the source is called complete. A complete partition may fail over after the clients have moved.
+// While the clients' requests wait, each partition only has to catch up with the source, and is then called complete. The slower failover
+// of a complete partition can be postponed until the clients have moved.
 type switchFailover struct {
 	failoverResult
 	s       *switchLeader
@@ -71,14 +71,16 @@ type switchFailover struct {
 	// commandTopicIDs has, for each partition with a failover command, the id that the destination's topic had when the command was given.
 	commandTopicIDs map[partkey.Key]ledger.ID
 	groups          *control.GroupReport
-	coverage        *verdict.Coverage // coverage shows which topics of a lost source were copied. It is nil if that is not measured.
+	// coverage lists the source's topics that the mirror was not copying yet. It is set only in a switch with --lost, and may be nil even
+	// then.
+	coverage *verdict.Coverage
 
-	// catchUpNote is the ledger note that lets the mirroring instances act on the failover commands that were stored in advance. It is nil
-	// if there are no such commands.
+	// catchUpNote is the ledger note with the source's log end offsets, up to which the instances must copy. The note also activates the
+	// failover commands that the switch stored before the clients had to wait. It is nil if there are no such commands.
 	catchUpNote  *completenote.SourceEnds
 	ownerReports completenote.Reports
-	// complete holds the partitions that have caught up, and so fail over only after the clients have moved. Each element is a snapshot
-	// from before the move.
+	// complete holds the partitions that are copied up to the source's log end. Their failover is postponed until the clients have moved,
+	// which shortens the clients' wait. Each element is a snapshot from before the move.
 	complete []*ledger.Partition
 	// idle holds the topics that had caught up before the clients had to wait. These topics also fail over after the clients have moved,
 	// and appear in no other field.
@@ -139,7 +141,9 @@ func (s *switchLeader) completeCopy(
 		}
 	}
 	a.judgeLoss(ctx)
-	if st.Lost && len(a.complete) == 0 { // a partition's possible loss is known only after its failover
+	if st.Lost && len(a.complete) == 0 {
+		// The possible loss can be described only after all partitions have failed over. If some failovers are postponed (a.complete), the
+		// method conclude describes it later.
 		a.describeLoss()
 	}
 	return a, nil
@@ -154,8 +158,8 @@ func (a *failoverResult) failUnlessForced(force bool, cause problem.Text) error 
 	return nil
 }
 
-// setFinalEnds stores a reading of the source's log ends in a.finalEnds. It leaves out the idle topics, and the topics that the source
-// mirrors from this cluster.
+// setFinalEnds stores the source's log end offsets in a.finalEnds. It omits two kinds of topics that need no copying: those that are fully
+// copied and get no writes (a.idle), and those whose original is on the destination.
 func (a *switchFailover) setFinalEnds(ctx context.Context, e ends.Snapshot) error {
 	maps.DeleteFunc(a.idle, func(name string, _ *idleTopic) bool {
 		return !ends.SameTopic(a.endsReader.preFence.ends.Topics, e.Topics, name)
@@ -166,9 +170,9 @@ func (a *switchFailover) setFinalEnds(ctx context.Context, e ends.Snapshot) erro
 	return err
 }
 
-// awaitFinalEnds waits until the source's log ends no longer change, and the mirror can fetch up to them. Usually the first reading is
-// enough. If awaitFinalEnds misses a producer that still writes, the producer is found after the failover, and the failover must then be
-// undone.
+// awaitFinalEnds waits until the source's logs have stopped growing, and the mirror can fetch all their records. Usually one query of the
+// log end offsets is enough. It may miss a producer that still writes. The later step "compare" then finds that producer, and the failover
+// must be undone.
 func (a *switchFailover) awaitFinalEnds(ctx context.Context) error {
 	var listing sync.WaitGroup
 	defer listing.Wait()
@@ -187,8 +191,8 @@ func (a *switchFailover) awaitFinalEnds(ctx context.Context) error {
 		return err
 	}
 
-	// Only transaction markers may still be written. The loop allows a few rounds for them. A producer that bypasses the fronts would still
-	// be writing after those rounds.
+	// The fronts forward no writes now, so the logs should grow only by transaction markers. The loop allows three rounds for these
+	// markers. If a log still grows after that, a producer is bypassing the fronts.
 	for before, markerRounds := a.finalEnds, 3; ; before = a.finalEnds {
 		if _, err := awaitMarkers(ctx, a.m.Source); err != nil {
 			return err
@@ -271,9 +275,11 @@ func (a *switchFailover) catchUp(ctx context.Context) error {
 		})
 }
 
-// reachedEnd reports whether a partition is known to be copied up to the source's high watermark. The step "catch up" needs this test,
-// because a partition may acknowledge its failover command only when the failover has ended. The result only decides when that step ends,
-// because the next step waits for the failover anyway.
+// reachedEnd reports whether a partition is known to be copied up to the source's high watermark. The result only decides when the switch's
+// step "catch up" ends. A late result does no harm, because the next step waits for the partition anyway.
+//
+// The partition's acknowledgement of its failover command would be a poor sign of having caught up, because it may come only after the
+// whole failover.
 func (a *switchFailover) reachedEnd(p *ledger.Partition) bool {
 	end := a.finalEnds.Of[keyOf(p)]
 	if s, owned := p.Live.Status(); owned && end != nil && s.Position >= end.High {
@@ -282,10 +288,11 @@ func (a *switchFailover) reachedEnd(p *ledger.Partition) bool {
 	return end != nil && p.Checkpoint != nil && p.Checkpoint.Position >= end.High
 }
 
-// putFailoverCommands stores a failover command for each partition that needs one and has no command from this attempt yet.
+// putFailoverCommands stores a failover command for each partition that needs one and has no command from this switch yet.
 //
-// Each command carries the sequence number (Seq) of the switch state in which it was given. An operator's failover has the sequence number
-// 0. If that number is at most a.st.Keep, the partition may hold records that the source lacks, so only an operator may fail it back.
+// Each command carries the sequence number of the switch's current state, while an operator's command carries 0. Lockstep fails a partition
+// back by itself only if that number is above a threshold, a.st.Keep. Any other failed-over partition may hold records that the source
+// lacks, so only an operator may fail it back.
 func (a *switchFailover) putFailoverCommands(ctx context.Context, now time.Time, prepared bool) error {
 	before := len(a.commands)
 	// The mirror tries to fetch once even from a source that is declared lost. Any record that the source still returns is then not lost.
@@ -295,8 +302,9 @@ func (a *switchFailover) putFailoverCommands(ctx context.Context, now time.Time,
 			continue
 		}
 		if p.Desired() == epoch.StateStopped && p.Mark() <= a.st.Keep {
-			// Clients may have written to this partition after an earlier failover. If the partition got a command from this attempt,
-			// giving the attempt up would restart mirroring, and that would truncate the clients' records.
+			// The partition has failed over earlier, and clients may have written to it since. So it gets no command from this switch. If
+			// the switch were given up, Lockstep would fail back every partition with such a command, and would truncate the clients'
+			// records.
 			continue
 		}
 
@@ -315,9 +323,12 @@ func (a *switchFailover) putFailoverCommands(ctx context.Context, now time.Time,
 	return nil
 }
 
-// awaitFailover waits until each partition is STOPPED, or has caught up and may fail over after the clients have moved.
+// awaitFailover waits until each partition is either STOPPED or completely copied. The failover of a completely copied partition is
+// postponed until the clients have moved.
 func (a *switchFailover) awaitFailover(ctx context.Context) error {
-	if a.st.Lost { // The mirror may have added partitions meanwhile. With the source lost, no later comparison would find them.
+	if a.st.Lost {
+		// The mirror may have added partitions since the failover commands were stored, so give those a command too. A planned switch would
+		// notice them when it compares the clusters, but a switch with --lost makes no comparison.
 		if err := a.putFailoverCommands(ctx, time.Now(), false); err != nil {
 			return err
 		}
@@ -338,9 +349,11 @@ func (a *switchFailover) awaitFailover(ctx context.Context) error {
 	return err
 }
 
-// awaitPartitions waits until each partition with a failover command is complete or satisfies done. The argument obeyed of done is true if
-// the partition's state in the ledger acknowledges the command. nextAwaited returns a further partition to wait for, and awaitPartitions
-// also waits until nextAwaited returns nil.
+// awaitPartitions waits for every partition that has a failover command. The wait for a partition ends when the partition is completely
+// copied, or when the callback `done` returns true. That callback's second argument says whether the partition has acknowledged its
+// command.
+//
+// The callback nextAwaited can add a partition to wait for, and returns nil if there is none.
 func (a *switchFailover) awaitPartitions(
 	ctx context.Context,
 	what string,
@@ -365,7 +378,8 @@ func (a *switchFailover) awaitPartitions(
 				recreated = true
 				return true
 			case !a.isComplete(p) && !done(p, p.Record.CommandSeq >= left[0].Seq):
-				return false // The partition is neither complete nor done, so keep waiting.
+				// The partition is not completely copied, and doesn't meet the caller's condition either, so keep waiting.
+				return false
 			}
 		}
 		return silent == nil
@@ -419,8 +433,8 @@ func (a *switchFailover) checkGroups(ctx context.Context) error {
 	case a.m.Group == nil:
 		return nil // The mirror doesn't copy groups.
 	case !a.failsOverLater() && !slices.ContainsFunc(a.failedOver(), exists):
-		// No partition fails over after the clients have moved, and none of the failed-over partitions exists on the source. So there were
-		// no group offsets to copy. This happens when a wave's clients only read, or when the source has deleted the topics.
+		// This switch fails over no partition that exists on the source, now or later. So there were no group offsets to copy. This happens
+		// when a wave's clients only read, or when the source has deleted the topics.
 		return nil
 	}
 
@@ -483,7 +497,8 @@ func skipWarning(mirror, cluster string, skips map[string]int64) problem.Text {
 		switchover.FirstFew(names), groupreport.WouldSkip(records), rewind)
 }
 
-// failedOverOrComplete returns the partitions that will accept the clients' writes.
+// failedOverOrComplete returns the partitions that the clients will write to on the destination after the switch. Each has either failed
+// over already, or is completely copied and will fail over later.
 func (a *switchFailover) failedOverOrComplete() []*ledger.Partition {
 	all := a.failedOver()
 	stopped := map[partkey.Key]bool{}
@@ -498,8 +513,9 @@ func (a *switchFailover) failedOverOrComplete() []*ledger.Partition {
 	return all
 }
 
-// checkConfigs checks whether the failover has copied the source's latest configs and ACLs. Mirroring overrides some topic configs, and the
-// failover has begun to remove these overrides. checkConfigs waits for that removal in each topic whose partitions are all STOPPED.
+// checkConfigs makes sure that the clients will find the right configs on the destination. First, it checks that the failover has copied
+// the source's latest configs and ACLs. Second, it waits until Lockstep has removed the config overrides that it uses while mirroring. The
+// wait covers only the topics whose partitions are all STOPPED.
 func (a *switchFailover) checkConfigs(ctx context.Context) error {
 	parts := a.failedOver()
 	if !a.st.Lost {

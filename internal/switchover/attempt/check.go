@@ -21,8 +21,8 @@ import (
 // checkLimit is the time limit of a whole check before a switch.
 const checkLimit = 15 * time.Second
 
-// switchPlan is the result of the checks before a switch, from which the switch starts. It also holds the switch states that were checked,
-// and the chosen way of reaching the other cluster.
+// switchPlan is the result of the checks before a switch, and the switch starts from it. Besides the gates' results, it holds the switch's
+// state as each ledger had it during the checks, and the object through which the switch reaches the other cluster.
 type switchPlan struct {
 	m      *switchover.Mirror
 	st     ledger.Switch // the state that was checked
@@ -134,8 +134,8 @@ func (s *switchLeader) summariseGates(r request, m *switchover.Mirror, st ledger
 		Gates:     gates,
 	}
 	for i := range gates {
-		// Refuse the switch if copying the backlog at its measured rate takes longer than --max-pause. The other parts of the estimated
-		// pause are rounded up, so they can't prove that the pause would be too long.
+		// Refuse the switch if copying the backlog alone takes longer than --max-pause. Only this time is used, because it comes from a
+		// measured rate. The estimate of the clients' whole wait is rounded up, and is too rough to justify a refusal.
 		if g := &gates[i]; g.Level == switchover.Warning && g.BytesPerSecond > 0 && millis(g.CatchUpMillis) > r.MaxPause {
 			g.Level = switchover.No
 			g.Text = fmt.Sprintf("catching up takes longer than %v (--max-pause): %s", r.MaxPause, g.Text)
@@ -171,8 +171,9 @@ func (s *switchLeader) clusterPhrase(c sites.Cluster) string {
 
 const pauseGate = "pause"
 
-// rejectLongPause changes a check's result to "not ready" if the estimated pause exceeds --max-pause. The operator may still try the switch
-// itself. A try delays the clients by at most --max-pause, and only a real switch corrects an estimate that is too high.
+// rejectLongPause changes a check's result to "not ready" if clients would probably wait longer than --max-pause. This affects only the
+// check, and the operator can still run the switch. That delays the clients by at most --max-pause, and is the only way to correct an
+// estimate that is too high.
 func rejectLongPause(c *switchover.Check) {
 	for i := range c.Gates {
 		if g := &c.Gates[i]; g.Name == pauseGate {
@@ -194,8 +195,8 @@ func longerPause(needed time.Duration) string {
 	return fmt.Sprintf("add --max-pause %v if your clients can wait that long", min(2*needed, longestPause).Round(time.Second))
 }
 
-// stateGate checks whether the switch states in the two clusters' ledgers allow a new switch. The variable here is the state in this
-// cluster's ledger, and there is the state in the other cluster's ledger. A state is settled while no switch is under way.
+// stateGate checks whether a new switch can begin, according to the switch states in both clusters' ledgers. For example, it refuses if
+// another switch is under way, or if the clients are on the requested cluster already.
 func (s *switchLeader) stateGate(r request) switchover.Gate {
 	const name = "state"
 	other := s.otherCluster(nil)
@@ -224,8 +225,8 @@ func (s *switchLeader) stateGate(r request) switchover.Gate {
 		return switchover.RefuseEvenForced(name, "this instance can't read the ledger of "+s.clusterPhrase(r.To.Other()),
 			problem.Say("if that cluster is lost, run %s", lost))
 	case (!here.Settled() && !s.IsForeign(here)) || !there.Settled():
-		// One of the ledgers shows a switch under way. A switch that a separate installation leads (IsForeign) is left to
-		// other.stateObstacle below, whose refusal says where to run the command.
+		// One of the ledgers shows a switch under way. This case excludes a switch that a separate Lockstep installation runs (IsForeign).
+		// The call of stateObstacle below refuses in that situation, and says where to run the command.
 		return switchover.RefuseEvenForced(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)),
 			"wait for its end, which its --max-pause bounds")
 	}
@@ -267,12 +268,13 @@ func reachableSourceGate(mirror string, clientsMove bool) switchover.Gate {
 	return g
 }
 
-// transientGateWait is how long a request waits for gates whose objection will clear without the operator's help. The wait is short,
-// because the command line can't be interrupted during the request. The command line repeats the request instead.
+// transientGateWait is how long an admin API request for a switch waits for a gate that refuses only temporarily. The wait is short,
+// because the operator can't interrupt the command line while its request is in flight. To wait longer, the command line sends the request
+// again.
 const transientGateWait = 3 * time.Second
 
-// planToArm is like makePlan, but waits briefly for gates whose objection will clear without the operator's help. Such an objection can
-// arise even after a successful check, for example while the mirror begins to copy from the other cluster after a switch.
+// planToArm runs the checks before a switch. If a gate refuses only temporarily, planToArm repeats the checks for a few seconds. This can
+// happen even after a successful `switch --check`, for example while the mirror is reversing its direction after an earlier switch.
 func (s *switchLeader) planToArm(ctx context.Context, r request) (*switchPlan, error) {
 	for began, pauses := time.Now(), backoff.New(switchover.RetryPause/5, 2*switchover.RetryPause); ; {
 		m, err := s.Mirror(r.Mirror)

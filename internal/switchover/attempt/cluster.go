@@ -25,31 +25,36 @@ type attemptCluster struct {
 type clusterSteps interface {
 	prepare(context.Context, *attempt) error                                     // runs in the state ARMED
 	completeCopy(context.Context, *attempt, *endsReader) (failoverResult, error) // runs in the state FENCED
-	// enterHeld stores the state HELD. taken lists the topics whose records the other cluster has taken over.
+	// enterHeld stores the state HELD. The last parameter lists the topics whose records are all on the cluster that the clients move to.
 	enterHeld(ctx context.Context, a *attempt, taken []string) error
 	conclude(context.Context, *attempt) // runs after the clients have moved
 }
 
-// otherCluster represents the cluster whose ledger doesn't decide a switch. The interface hides how the switch reaches the Lockstep that
-// serves that cluster: in this process ([otherSite]), or over HTTP ([peer]). A [readOnlySource] has no such Lockstep.
+// otherCluster represents the cluster that follows a switch. Each state of a switch is first stored in the ledger of one cluster, which
+// leads. The following cluster only gets copies of the states.
+//
+// The interface hides how the copies get there: by a call within this process ([otherSite]), or over HTTP ([peer]). A [readOnlySource] has
+// no ledger, and gets none.
 type otherCluster interface {
 	clusterSteps
 	// send sends a request to the Lockstep that serves this cluster's ledger. resendDecision sends a switch's final state again, in case
 	// that ledger has missed it.
 	send(context.Context, *switchover.Mirror, followRequest) (followResponse, error)
 	resendDecision(ctx context.Context, mirror string, st ledger.Switch)
-	// stateObstacle returns a gate that explains why the ledgers' states don't allow a planned switch, or nil. If the states allow the
-	// switch, the method gates then checks the clusters.
+	// stateObstacle returns a refusing gate if the switch states in the ledgers don't allow a planned switch, and nil otherwise. The next
+	// method runs the remaining gates, which query the clusters.
 	stateObstacle(mirror string) *switchover.Gate
 	gates(context.Context, request, *switchPlan) []switchover.Gate
-	// lostGate checks the operator's declaration, with --lost, that this cluster is lost. needsLostSwitch reports whether a mirror or a
-	// wave has to be switched in that case.
+	// lostGate checks the operator's declaration, with --lost, that this cluster is lost. needsLostSwitch reports whether a switch with
+	// --lost must be run for the given mirror or wave. For example, a wave that has no switch state of its own simply moves with its
+	// mirror.
 	lostGate(p *switchPlan, responds bool) switchover.Gate
 	needsLostSwitch(mirror string) bool
 	// arm sets the attempt's first state.
 	arm(context.Context, *attempt, *switchPlan) error
-	// sourceTxnStore returns the ledger entries about the transactional ids on the cluster that the clients leave. The second result says
-	// whether those entries call that cluster the source or the destination.
+	// sourceTxnStore returns the ledger entries about the transactional ids on the cluster that the clients leave. Either cluster's ledger
+	// may hold them, and each ledger calls its own cluster the destination. So the second result says whether to look them up under
+	// "source" or "destination".
 	sourceTxnStore(*attempt) (txnnote.Store, epoch.Side)
 	// epochRaise returns the least that the fronts must add to the leader epochs after the clients have moved (W11).
 	epochRaise(context.Context, *attempt) int32
@@ -57,8 +62,8 @@ type otherCluster interface {
 	afterSwitchText(*attempt) problem.Text
 }
 
-// leaderSteps implements a switch's steps for the cluster whose ledger decides the switch. The instance that runs the switch carries these
-// steps out directly.
+// leaderSteps implements a switch's steps for the leading cluster, in whose ledger each state of the switch is stored first. The instance
+// that runs the switch does this cluster's work itself, while it sends requests for the other cluster's work.
 type leaderSteps struct{}
 
 func (leaderSteps) prepare(ctx context.Context, a *attempt) error {
@@ -91,8 +96,8 @@ func (leaderSteps) conclude(ctx context.Context, a *attempt) {
 	}
 }
 
-// followerSteps implements a switch's steps for the cluster whose ledger doesn't decide the switch. Each step sends a request to the
-// Lockstep that serves that cluster, which then does the same work as [leaderSteps].
+// followerSteps implements a switch's steps for the following cluster, whose ledger only gets copies of the switch's states. Each step
+// sends a request to the instance that serves that cluster, which then does the same work as [leaderSteps].
 type followerSteps struct{}
 
 func (followerSteps) prepare(ctx context.Context, a *attempt) error {
@@ -114,17 +119,20 @@ func (followerSteps) enterHeld(ctx context.Context, a *attempt, taken []string) 
 	return err
 }
 
-// concludeTries limits how many requests a switch sends to reach one particular instance of a second Lockstep. Several tries may be needed,
-// because a load balancer chooses the instance.
+// concludeTries limits how often a switch requests its final result from a separate Lockstep installation. Only the instance that completed
+// the copy has that result. A load balancer chooses the instance for each request, so several tries may be needed.
 const concludeTries = 40
 
 func (followerSteps) conclude(ctx context.Context, a *attempt) {
 	ctx, cancel := context.WithTimeout(ctx, longestPause)
 	defer cancel()
 	var got failoverResult
-	_ = a.runStep(ctx, "open", func(ctx context.Context) (err error) { // finish sends the final state again, and reports any error
+	_ = a.runStep(ctx, "open", func(ctx context.Context) (err error) {
+		// The error is ignored, because [attempt.finish] later sends the same state to the other cluster again, and reports any failure.
 		for n, o := 1, (followRequest{Instance: a.peerResult.Instance}); ; n++ {
-			if n == concludeTries { // on the last try, let any instance wait for the failovers
+			if n == concludeTries {
+				// Stop looking for the instance that completed the copy. Any other instance can at least wait until the partitions have
+				// failed over.
 				o.Instance = ""
 			}
 			got, err = a.requestFailover(ctx, o)
@@ -145,7 +153,8 @@ func (followerSteps) conclude(ctx context.Context, a *attempt) {
 	a.reportResult(got, true)
 }
 
-// requestFailover makes the other cluster, to which the clients move, do its work for the switch's current state.
+// requestFailover sends the switch's current state to the other cluster, when the clients move to that cluster. In the state FENCED, the
+// cluster then completes its copy. After the clients have moved, it waits until its partitions have failed over.
 func (a *attempt) requestFailover(ctx context.Context, o followRequest) (failoverResult, error) {
 	o.ClientsIncoming = true
 	resp, err := a.sendState(ctx, o)

@@ -14,8 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// followRequest is a request from the Lockstep that leads a switch to the follower, which is the Lockstep that serves the other cluster's
-// ledger. It makes the follower store a copy of the switch's state, and do its own cluster's work for that state.
+// followRequest passes a switch's state from one cluster's ledger to the other's. The sender is the instance that runs the switch. The
+// receiver, called the follower, serves the other cluster. The follower stores a copy of the state, and does its own cluster's share of the
+// switch.
 type followRequest struct {
 	Mirror string `json:"mirror"`
 	Leader string `json:"leader"` // the id of the sender's destination cluster
@@ -24,28 +25,31 @@ type followRequest struct {
 	State *epoch.Switch `json:"state,omitempty"`
 	By    string        `json:"by,omitempty"`
 	Why   string        `json:"why,omitempty"`
-	// ClientsIncoming is true if the clients move to the follower's cluster. Depending on State, the follower then stores failover commands
-	// in advance, completes the copy, or waits for the failovers.
-	ClientsIncoming bool              `json:"arrive,omitempty"`
-	Force           bool              `json:"force,omitempty"`
-	Topics          []string          `json:"topics,omitempty"`  // sent with HELD: the topics that the sender's cluster has taken over
-	Skipped         skippedPartitions `json:"without,omitempty"` // sent with ClientsIncoming
+	// ClientsIncoming is true if the clients move to the follower's cluster. The follower then has work in three states. In ARMED, it
+	// stores failover commands for later. In FENCED, it completes the copy. In the final state, it waits until the partitions have failed
+	// over.
+	ClientsIncoming bool `json:"arrive,omitempty"`
+	Force           bool `json:"force,omitempty"`
+	// Topics is sent with the state HELD. It lists the topics whose records are all on the sender's cluster.
+	Topics  []string          `json:"topics,omitempty"`
+	Skipped skippedPartitions `json:"without,omitempty"` // sent with ClientsIncoming
 	// WarnedRecreated is sent with ClientsIncoming. It lists the topics that were deleted and created again, and that the gates have
 	// already warned of.
 	WarnedRecreated []string `json:"foretold,omitempty"`
 	// Touched lists the topics that clients have written to since the state ARMED. It may be sent with ClientsIncoming in the state FENCED,
 	// if every instance of both clusters has tracked the writes.
 	Touched *ledger.Touched `json:"touched,omitempty"`
-	// Instance is the id of the follower's instance that has run the failover, and so must produce its final result. Any other instance
-	// responds at once. The field may be sent with ClientsIncoming after the clients have moved.
+	// Instance is the id of the instance that completed the copy, and so has the failover's final result. If the request reaches a
+	// different instance, that instance responds at once without a result. The field may be sent with ClientsIncoming after the clients
+	// have moved.
 	Instance string `json:"instance,omitempty"`
 	// nextState returns the state that the follower must store next, and whether that state is new. The caller of handleFollow sets this
 	// field.
 	nextState func(own epoch.Switch) (epoch.Switch, bool)
 }
 
-// followResponse is the response to a [followRequest]. It comes from the follower, which is the Lockstep for the cluster whose ledger
-// doesn't decide the switch. It has that cluster's switch state, and the results of the requested checks or failover.
+// followResponse is the response to a [followRequest], which passes a switch's state to the other cluster. It has the state that this
+// cluster's ledger now holds, and the results of the requested checks or failover.
 type followResponse struct {
 	Cluster       string            `json:"cluster,omitempty"` // the id of the follower's destination cluster
 	State         epoch.Switch      `json:"state"`
@@ -75,7 +79,8 @@ func (o *followRequest) supported() bool {
 	return o.State.Side <= epoch.SideDestination && o.State.Step <= epoch.SwitchHeld
 }
 
-// handleFollow handles a followRequest from the Lockstep that leads a switch.
+// handleFollow handles a request from a switch that runs on the other cluster's ledger. If the request has a switch state, handleFollow
+// stores a copy and does this cluster's share of the switch. Otherwise it only runs this cluster's gates.
 func (s *switchLeader) handleFollow(ctx context.Context, o followRequest) (a followResponse, _ error) {
 	m, err := s.Mirror(o.Mirror)
 	switch {
@@ -118,10 +123,8 @@ func (s *switchLeader) checkAsFollower(ctx context.Context, m *switchover.Mirror
 	return nil
 }
 
-// followState stores the sender's switch state in this ledger, and does this cluster's work for that state.
-//
-// A state is settled while no switch is under way. A state's Side says where the clients are, and each ledger calls its own cluster the
-// destination. A state's Leader is empty unless the state is a copy from the other ledger.
+// followState takes a state of a switch that runs on the other cluster's ledger, and stores a copy in this ledger. Then it does what the
+// state requires of this cluster, such as waiting for the instances' acknowledgements or completing the copy.
 func (s *switchLeader) followState(ctx context.Context, m *switchover.Mirror, o followRequest, a *followResponse) error {
 	st, err := s.copyLeaderState(ctx, m, o)
 	if err != nil {
@@ -131,12 +134,14 @@ func (s *switchLeader) followState(ctx context.Context, m *switchover.Mirror, o 
 	leaderHasClients := o.State.Side == epoch.SideDestination && o.State.Settled()
 	switch {
 	case leaderHasClients && st.Leader == "" && st.Side == epoch.SideSource:
-		// Both ledgers show the clients on the sender's cluster, but this ledger has not copied that state from the sender. So the clients
-		// have left this cluster in a failover. The groups on this cluster still list those clients as members, which must be removed.
+		// Both ledgers show the clients on the other cluster. A planned switch would have copied that state into this ledger, but this
+		// state is no copy (Leader is empty). So the clients have left in a failover, and must still be removed from the consumer groups on
+		// this cluster.
 		s.removeMovedMembers(ctx, m.Mirror)
 		return nil
 	case o.State.Settled():
-		// The switch has moved the clients or been given up. Only the instance that has run the switchFailover can conclude it.
+		// The switch has moved the clients or been given up. If the clients have come to this cluster, the instance that completed the copy
+		// now produces the failover's final result.
 		if o.ClientsIncoming && (o.Instance == "" || o.Instance == s.ID) {
 			a.Failover = s.concludeForPeer(ctx, m, st)
 		}
@@ -178,8 +183,8 @@ func (s *switchLeader) followState(ctx context.Context, m *switchover.Mirror, o 
 	return err
 }
 
-// copyLeaderState stores the sender's switch state in this ledger if the state is new. It returns the state that this ledger has
-// afterwards.
+// copyLeaderState copies the switch state in the request o into this cluster's ledger, if the state is new. It returns the state that this
+// ledger has afterwards.
 func (s *switchLeader) copyLeaderState(ctx context.Context, m *switchover.Mirror, o followRequest) (ledger.Switch, error) {
 	for {
 		st := s.State(m.Mirror)

@@ -17,8 +17,8 @@ import (
 type peer struct {
 	singleLedger
 	*switchover.Peer
-	// leader is the id of this Lockstep's destination cluster. The check before a switch reads the id, so that clients don't wait for that
-	// request.
+	// leader is the cluster id of the destination, whose ledger leads the switch. Every request to the peer contains this id. It is fetched
+	// during the check before the switch and then cached, so that clients don't wait for it.
 	leader string
 }
 
@@ -63,7 +63,8 @@ func (o *peer) send(ctx context.Context, m *switchover.Mirror, req followRequest
 
 func (o *peer) lostGate(p *switchPlan, responds bool) switchover.Gate {
 	if !responds {
-		// The source is read through the peer. When the peer mirrors back again, it truncates the records that only the source has.
+		// A separate Lockstep installation runs in front of the source. When the source is back, that installation mirrors into it, and
+		// hides the diverged records. So the operator must list those records there.
 		return lostSourceGate(problem.Say("when the Lockstep in front of it mirrors back, run %s there", problem.Run("diverged list")))
 	}
 	return o.singleLedger.lostGate(p, responds)
@@ -77,9 +78,11 @@ func (o *peer) gates(ctx context.Context, r request, p *switchPlan) []switchover
 	return append(o.s.mirrorGates(ctx, p.m), theirs...)
 }
 
-// peerGates queries whether the peer would follow the switch, and returns the result with the peer's own gates. The peer can't follow a
-// switch back while both clusters accept writes. In that case, if the request has --discard-local, peerGates removes the peer from the
-// plan.
+// peerGates asks the peer, a separate Lockstep installation in front of the source, whether it can take part in the switch. It returns the
+// result together with the peer's own gates.
+//
+// The peer can't take part in a switch back while both clusters accept writes. With --discard-local, the operator gives up the
+// destination's writes. peerGates then changes p so that the switch runs without the peer.
 func (o *peer) peerGates(ctx context.Context, r request, p *switchPlan) []switchover.Gate {
 	s, back := o.s, r.To != o.s.Cluster
 	no := func(text, remedy string) []switchover.Gate {

@@ -14,8 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// singleLedger implements the steps of a switch for an installation in which the destination's ledger decides every switch, including a
-// switch back to the source. [readOnlySource] and [peer] embed it.
+// singleLedger implements the steps of a switch for an installation that has only the destination's ledger. The states of every switch are
+// stored there, even for a switch back to the source. The two types that represent the source in such an installation embed singleLedger:
+// [readOnlySource] and [peer].
 type singleLedger struct {
 	followerSteps
 	s *switchLeader
@@ -56,7 +57,8 @@ func (o singleLedger) stateObstacle(mirror string) *switchover.Gate {
 		problem.Say("run the command there; if it is lost, run %s", switchover.Command(mirror, "--source-lost"))))
 }
 
-// lostGate objects to --lost if a second Lockstep decides the switches and still responds, because that Lockstep's fronts would stay open.
+// lostGate checks the operator's declaration, with --lost, that the source is lost. It refuses if the source still responds, and a separate
+// Lockstep installation there controls the switches. That installation's fronts would keep passing writes to the source.
 func (singleLedger) lostGate(p *switchPlan, responds bool) switchover.Gate {
 	switch {
 	case !responds:
@@ -83,9 +85,9 @@ func (o readOnlySource) gates(ctx context.Context, r request, p *switchPlan) []s
 	return o.switchBackGates(ctx, p, func() []switchover.Gate { return o.s.unmirroredBackGates(ctx, r, p.m) })
 }
 
-// switchBackGates returns the gates for a switch back to the source. It calls specificGates for the gates that depend on whether a second
-// Lockstep (the peer) runs in front of the source. Then it adds the gates that always apply. specificGates may remove the peer from the
-// plan.
+// switchBackGates returns the gates for a switch back to the source. It first calls specificGates, whose gates depend on whether a separate
+// Lockstep installation runs in front of the source. Then it adds the gates that always apply. specificGates may change p.other, if
+// --discard-local lets the switch run without that installation.
 func (o singleLedger) switchBackGates(ctx context.Context, p *switchPlan, specificGates func() []switchover.Gate) []switchover.Gate {
 	if slices.ContainsFunc(o.s.Partitions(p.m.Mirror), o.s.detached) {
 		return []switchover.Gate{
@@ -132,9 +134,9 @@ func (s *switchLeader) unmirroredBackGates(ctx context.Context, r request, m *sw
 	return append(gates, s.changesGate(ctx, m))
 }
 
-// resendDecision sends a switch's final state to the peer, the second Lockstep in front of the source. It retries until the peer has stored
-// the state, because the source accepts no writes until then. It keeps trying even if no peer is configured, because a reload of the
-// configuration may add the peer again.
+// resendDecision sends a switch's final state to the peer, which is a separate Lockstep installation in front of the source. The peer
+// refuses writes to the source until it has that state, so resendDecision retries until it succeeds. It keeps trying even if no peer is
+// configured, because a reload of the configuration may add the peer again.
 func (o singleLedger) resendDecision(ctx context.Context, mirror string, st ledger.Switch) {
 	for first := true; ; first = false {
 		m, err := o.s.Mirror(mirror)

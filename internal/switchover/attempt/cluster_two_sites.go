@@ -20,10 +20,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// otherSite represents the cluster that a switch's clients leave, in an installation with two sites. The same process serves both clusters'
-// ledgers, so otherSite passes the switch's states to that cluster by direct calls.
+// otherSite represents the cluster that a switch's clients leave, in an installation with two sites. There, every instance serves the
+// ledgers of both clusters. So otherSite passes the switch's states to that cluster's ledger by function calls, without a network request
+// to another instance.
 //
-// With two sites, each switchLeader runs the switches to its own cluster. So the clients always move to the cluster of s.
+// The field s handles the cluster that the clients move to, and runs the switch.
 type otherSite struct {
 	followerSteps
 	s, other *switchLeader
@@ -46,18 +47,21 @@ func (o otherSite) send(ctx context.Context, m *switchover.Mirror, req followReq
 	return a, err
 }
 
-// resendDecision does nothing, because every front copies the final state of a switch from one ledger into the other.
+// resendDecision would send a switch's final state to the other cluster again. With two sites it does nothing, because every front copies
+// that state from one ledger into the other.
 func (otherSite) resendDecision(context.Context, string, ledger.Switch) {}
 
-// needsLostSwitch is true even if the clients are already on this cluster. A switch with --lost is also the way to end a dispute, in which
-// each site has declared the other site lost.
+// needsLostSwitch reports whether a switch with --lost must be run for a mirror or wave. It must be run for each one that has a switch
+// state of its own, even if the clients are on this cluster already. The reason is that such a switch also ends a dispute, in which each
+// site has declared the other lost.
 func (o otherSite) needsLostSwitch(mirror string) bool { return o.s.HasOwnState(mirror, o.s.Cluster) }
 
 func (o otherSite) stateObstacle(mirror string) *switchover.Gate {
 	if !o.s.States(mirror).Agreed(o.other.Cluster) {
 		g := switchover.RefuseEvenForced("state", string(sites.Undecided),
 			problem.Say("look at %s, then run it again", problem.Run("status")))
-		g.Transient = true // The obstacle will clear soon, because any instance copies a switch's final state into the other ledger.
+		// The two ledgers disagree only briefly, because the instances copy a switch's final state from one ledger into the other.
+		g.Transient = true
 		return &g
 	}
 	if old := slices.Concat(o.s.singleClusterInstances(), o.other.singleClusterInstances()); len(old) > 0 {
@@ -89,8 +93,8 @@ func (o otherSite) lostGate(p *switchPlan, responds bool) switchover.Gate {
 	return reachableSourceGate(p.m.Mirror, o.s.computeSharedClaim(p.m).moves)
 }
 
-// singleClusterInstances returns the running instances that serve only one cluster, because they still use the older configuration with a
-// separate Lockstep for each cluster.
+// singleClusterInstances returns the ids of the running instances that serve only one of the two clusters. Such instances still use the
+// older form of the configuration, in which each cluster has its own installation.
 func (s *switchLeader) singleClusterInstances() (ids []string) {
 	for _, i := range s.View.Instances() {
 		if _, paired := i.Site(); !paired && time.Now().Before(i.Lease) {
@@ -121,7 +125,8 @@ func (o otherSite) arm(ctx context.Context, a *attempt, p *switchPlan) error {
 	next.Seq = max(next.Seq, a.req.claim.seq)
 	next.Claim = next.Seq
 	if len(s.singleClusterInstances()) > 0 {
-		next.Claim = 0 // an earlier release would refuse the state, and shut its front
+		// Such an instance may run an earlier release, which can't read a state in which Claim is set, and would shut its front.
+		next.Claim = 0
 	}
 	switch {
 	case !next.Settled():
@@ -129,8 +134,8 @@ func (o otherSite) arm(ctx context.Context, a *attempt, p *switchPlan) error {
 		next.Raise = raiseAfterLoss(a.m, p.states)
 		return a.prepareImmediateReturn(ctx, p.st)
 	case !a.req.triggeredByWave && !a.req.claim.moves:
-		// This switch with --lost moves no client. An instance that misses the switch sends its clients to this cluster anyway, so the
-		// warnings about a failover don't apply.
+		// This switch with --lost moves no client, because all are on this cluster already. Even an instance that misses the switch sends
+		// its clients here. So prepare a ledger note that keeps the status from reporting this switch as a failover.
 		a.noMoveNote = s.fronts.NoMoveNote(s.Cluster, next.Claim, p.st.Claim)
 	}
 	return nil
@@ -141,13 +146,18 @@ func (s *switchLeader) mayHaveLeft(p *switchPlan) bool {
 	return p.st.Step == epoch.SwitchHeld || p.states.MayHaveClients(s.Cluster.Other())
 }
 
-// prepareImmediateReturn prepares this cluster for clients that return from the lost cluster, although this ledger doesn't show that they
-// ever left. In that case, a switch with --lost stores its final state at once, so there is no state FENCED in which to prepare. was is the
-// state before the switch.
+// prepareImmediateReturn handles a switch with --lost when this ledger shows the clients on this cluster already. The clients may in fact
+// have moved to the lost cluster, without this ledger being updated. So prepareImmediateReturn stores the log ends and transactional ids
+// that returning clients need.
+//
+// Such a switch stores its final state at once, and has no state FENCED in which to do this. The last parameter is the state before the
+// switch.
 func (a *attempt) prepareImmediateReturn(ctx context.Context, was ledger.Switch) error {
 	a.report.Data = "The clients may have been on the source. " + missingAfterText(was.At)
 	a.report.Warnings, _ = a.s.storeReturnEnds(ctx, a.m, a.st.Seq, true)
-	if was.Step != epoch.SwitchHeld { // producers may be active on this cluster, and their transactions must not break
+	if was.Step != epoch.SwitchHeld {
+		// Only in the state HELD is it certain that this cluster accepts no writes. In other states, producers may be active here, and
+		// their transactions must not break.
 		return nil
 	}
 	// This cluster's coordinators still have the producers' ids. They would let a producer commit the rest of a transaction that it began
@@ -157,23 +167,25 @@ func (a *attempt) prepareImmediateReturn(ctx context.Context, was ledger.Switch)
 	return err
 }
 
-// raiseAfterLoss returns what the fronts must add to the leader epochs, when clients come from a lost cluster to partitions that have not
-// been mirroring it. The earlier failover to the lost cluster added m.BumpStep to the epochs that the clients saw. Leader elections since
-// then have added far less, so twice m.BumpStep is enough.
+// raiseAfterLoss returns how much the fronts must add to this cluster's leader epochs, so that they exceed all epochs that clients saw on a
+// lost cluster. It is used for partitions that were not mirroring the lost cluster, whose epochs are therefore unknown.
+//
+// When the clients failed over to that cluster, their epochs rose by m.BumpStep. Leader elections there have added far less. So a second
+// m.BumpStep covers the elections.
 func raiseAfterLoss(m *switchover.Mirror, states sites.States) int32 {
 	return max(states[sites.First].Raise, states[sites.Second].Raise) + 2*m.BumpStep
 }
 
-// unmirroredReturn says whether a switch with --lost returns clients to partitions that have not been mirroring the lost cluster. It also
-// holds the warnings about those partitions' topics. The switch's report needs it, because the report can't put a limit on the loss in such
-// topics.
+// unmirroredReturn describes a special case of a switch with --lost: the clients go back to a cluster on which some topics were not
+// mirroring the lost cluster. Any amount of records may be missing in those topics. The switch's report uses this type to warn of them.
 type unmirroredReturn struct {
 	found    bool
 	warnings []string
 }
 
-// epochRaise returns the least that the fronts must add to the leader epochs. It looks for partitions that have not been mirroring the lost
-// cluster, because the clients of such partitions need raised epochs.
+// epochRaise returns the least that the fronts must add to the leader epochs after the switch. Clients ignore metadata with lower epochs
+// than they have seen. After a switch with --lost, a partition that was not mirroring the lost cluster may have such lower epochs, so
+// epochRaise looks for these partitions.
 func (otherSite) epochRaise(ctx context.Context, a *attempt) int32 {
 	a.unmirrored.warnings, a.unmirrored.found = a.s.storeReturnEnds(ctx, a.m, a.st.Seq, a.req.Lost && a.returning)
 	if !a.unmirrored.found {
@@ -182,12 +194,12 @@ func (otherSite) epochRaise(ctx context.Context, a *attempt) int32 {
 	return max(a.req.claim.raise, raiseAfterLoss(a.m, a.s.States(a.m.Mirror)))
 }
 
-// storeReturnEnds handles clients that return from a lost source to topics that have not been mirroring that source. The consumers may have
-// read to higher offsets on the source, and would skip new records on this cluster. So storeReturnEnds stores those topics' log ends in the
-// ledger, for the fronts. The result behind is true if there may be such topics.
+// storeReturnEnds protects consumers that go back to this cluster because the other cluster is lost. If a topic here was not mirroring the
+// lost cluster, its consumers may have read to offsets beyond this cluster's log end, and would skip new records. So storeReturnEnds stores
+// the log end offsets of such topics in the ledger, for the fronts. The second result is true if there may be such topics.
 //
-// seq is the sequence number of the switch state in which the other topics were failed over. If fromLost is false, storeReturnEnds only
-// removes the log ends that an earlier return has stored.
+// seq is the sequence number in this switch's failover commands. If fromLost is false, storeReturnEnds only removes the offsets that an
+// earlier call has stored.
 func (s *switchLeader) storeReturnEnds(
 	ctx context.Context,
 	m *switchover.Mirror,
@@ -209,7 +221,8 @@ func (s *switchLeader) storeReturnEnds(
 		case p == nil || p.Record == nil || !p.Record.Begun():
 			logEnds[k.Topic] = nil // Nothing is known to have been mirrored into the partition.
 		case p.Mark() != seq:
-			// This switch has not failed the partition over: the partition's command has a different switch sequence number.
+			// This switch has not failed the partition over. Otherwise the partition's last failover command would carry this switch's
+			// sequence number.
 			logEnds[k.Topic] = nil
 		case p.Stopped() && p.Record.Left == nil:
 			// The partition failed over before it was aligned with the source's log, so it is not known where its copy ends (Left).
@@ -257,8 +270,9 @@ func (o otherSite) sourceTxnStore(a *attempt) (txnnote.Store, epoch.Side) {
 // switch's sequence number.
 type sharedClaim struct {
 	seq int64 // seq is the switch's sequence number, by which zero_loss identifies a failover in its journal.
-	// raise is what the fronts add to the leader epochs for clients that return to the first cluster. On the second cluster, those clients
-	// may have read copies of topics whose writers had stayed on the first cluster (W11).
+	// raise is what the fronts add to the leader epochs when clients go back to the cluster on which they originally ran. While away, these
+	// clients may have read copies of topics whose producers had stayed behind. The copies show higher epochs than the originals, and
+	// clients ignore metadata with lower epochs (W11).
 	raise int32
 	moves bool // some clients are on the other cluster
 }

@@ -30,7 +30,8 @@ type sourceReading struct {
 	all       *ask.Snapshot
 	freshList bool // freshList is true if the field all was read for this comparison, and not reused from the previous comparison.
 	unlisted  unlistedTopics
-	// topics describes the topics in the field all. A topic that moves has no partitions filled in yet.
+	// topics has one element for each topic in the field all. For a topic that this switch moves, the element lists no partitions until
+	// judgeCompleteness adds them.
 	topics       []completeness.Topic
 	mirroredBack map[string]bool
 	end          func(partkey.Key) (offset int64, known bool)
@@ -46,16 +47,17 @@ func (a *switchFailover) endAtFence(k partkey.Key) *ends.End {
 	return a.finalEnds.Of[k]
 }
 
-// maxRecheckedEnds is the largest number of partitions for which a switch reads all log ends again before it moves the clients. So few
-// partitions fit into the requests that are sent anyway.
+// maxRecheckedEnds is the largest number of partitions for which a switch reads all log end offsets again before it moves the clients. Up
+// to this size, the offsets fit into requests that are sent anyway.
 //
-// Up to this number, the switch is given up if a producer has bypassed the fronts and written to an idle partition. Above this number, a
-// record that arrives after the mirror's last Fetch is only mentioned in the final report.
+// A larger mirror skips the partitions that got no writes through the fronts. Suppose that a producer bypasses the fronts, and writes to
+// such a partition after the mirror's last Fetch. In a small mirror, the switch is then given up. In a larger mirror, the switch goes on,
+// and its final report mentions the record.
 const maxRecheckedEnds = 1000
 
-// recheckEnds reads the source's log ends again. If there are more than maxRecheckedEnds partitions, it omits the partitions that were idle
-// and have caught up. The mirror was still fetching those partitions after the first reading, so it would have copied any record that
-// bypassed the fronts.
+// recheckEnds reads the source's log end offsets again, to detect producers that bypass the fronts. With more than maxRecheckedEnds
+// partitions, it omits each partition that was fully copied and has not grown during the switch. The mirror has kept fetching such a
+// partition, and so would have noticed a new record.
 func (a *switchFailover) recheckEnds(ctx context.Context) (ends.Snapshot, error) {
 	r := ends.Reader{Client: a.m.Source, Wanted: a.s.MovedTopics(a.m), Without: a.skipped.has}
 	if !a.failsOverLater() {
@@ -95,8 +97,8 @@ func (a *switchFailover) compare(ctx context.Context) (err error) {
 	}}
 	// Missing old records never stop a switch, so they are checked only for the final report.
 	c.oldest = func(partkey.Key) completeness.Oldest { return completeness.OldestKept }
-	// Skip the topics that an earlier switch has moved. The fronts refuse those topics on the source, and the check before this switch has
-	// just examined them.
+	// Skip the topics of other waves and mirrors that have already been switched. The fronts let no client write to them on the source, and
+	// the gates have just examined them.
 	c.topics = deferTopics(a.s.classifyTopics(a.m, c.all.Topics), completeness.Moved)
 	c.mirroredBack, err = a.findMirroredBack(ctx, c.all)
 	if err != nil {
@@ -106,8 +108,8 @@ func (a *switchFailover) compare(ctx context.Context) (err error) {
 	a.collectMoving(c)
 	a.judgeCompleteness(ctx, c)
 
-	// After the switch, the former source mirrors this cluster, and truncates the records that this cluster lacks. So a topic that may lack
-	// records must not be reported as taken over (see [switchLeader.prepareFailback]).
+	// After the switch, the former source mirrors the topics in a.Topics from this cluster, and truncates the records that this cluster
+	// lacks. So a.Topics must omit every topic whose copy may be incomplete (see [switchLeader.prepareFailback]).
 	unsafe := a.found.Topics(completeness.Uncopied, completeness.Unread, completeness.Waived, completeness.Replaced)
 	a.Topics = slices.DeleteFunc(slices.Collect(maps.Keys(a.moving)), func(topic string) bool {
 		_, found := slices.BinarySearch(unsafe, topic)
@@ -126,8 +128,8 @@ func (a *switchFailover) compare(ctx context.Context) (err error) {
 	return nil
 }
 
-// collectMoving stores the partitions that will accept the clients' writes in a.moving. A forced switch skips a partition that was FAILED
-// before it reached the source's log end.
+// collectMoving fills a.moving with the partitions that the clients will write to after the switch. A forced switch leaves out a partition
+// that was FAILED before it reached the source's log end.
 func (a *switchFailover) collectMoving(c sourceReading) {
 	a.sourceDeleted = a.s.topicsDeletedOnSource(a.m.Mirror)
 	a.moving = map[string][]*ledger.Partition{}
@@ -179,8 +181,9 @@ func (a *switchFailover) afterFailover(was *ledger.Partition) *ledger.Partition 
 	return p
 }
 
-// judgeCompleteness combines a reading of the source with the state of the copies, passes both to completeness.Judge, and stores the result
-// in a.found.
+// judgeCompleteness determines whether the destination lacks any of the source's topics or records, and stores the result in a.found. c
+// holds the source's topics and log end offsets. judgeCompleteness adds how far each partition is copied, and passes both to
+// completeness.Judge.
 func (a *switchFailover) judgeCompleteness(ctx context.Context, c sourceReading) {
 	e := completeness.Evidence{
 		Listed:        c.freshList,
@@ -254,7 +257,9 @@ func copyOf(view *ledger.View, p *ledger.Partition, oldest completeness.Oldest) 
 	}
 	c.Torn = c.Torn || left.Part
 	c.Open = len(left.Open) > 0
-	if left.Trimmed { // the mirroring instance may have compared the log starts more recently than this instance
+	if left.Trimmed {
+		// The failover found that the destination's retention had deleted records which the source still has. That finding may be newer
+		// than the parameter oldest.
 		c.Oldest = completeness.OldestLost
 	}
 	return c
@@ -297,12 +302,12 @@ func (a *switchFailover) readAfterDecision(ctx context.Context) sourceReading {
 	return c
 }
 
-// endsAfterDecision returns the source's log ends of the moving partitions, after the clients have moved. It omits the ends that it can't
-// determine.
+// endsAfterDecision returns the log end offsets of the moved partitions on the former source, after the clients have left it. It omits the
+// offsets that it can't determine.
 //
-// Mirroring back into the source may begin at any moment. That mirror truncates the records that bypassed the fronts, and appends this
-// cluster's records. So a broker's response is used only if the source's ledger shows no such truncation afterwards. Otherwise the earlier
-// log end is taken from the source's ledger.
+// A failback of the former source may begin at any moment. It would truncate the records that bypassed the fronts, and append new ones. So
+// after querying the brokers, endsAfterDecision reads the former source's ledger. If a partition has been truncated, the ledger has the end
+// offset from before the truncation, which replaces the broker's response.
 func (a *switchFailover) endsAfterDecision(ctx context.Context) map[partkey.Key]int64 {
 	offsets := map[partkey.Key]int64{}
 	leaders := a.recheckedEnds.Topics
@@ -321,7 +326,8 @@ func (a *switchFailover) endsAfterDecision(ctx context.Context) map[partkey.Key]
 				case ownEnd >= 0:
 					offsets[k] = ownEnd
 					if a.endAtFence(k) != nil {
-						// The log end that was stored at the truncation doesn't include trailing transaction markers.
+						// ownEnd is where the former source's log ended before a failback truncated it. ownEnd omits trailing transaction
+						// markers, so it may be below the end that this switch has read.
 						offsets[k] = max(ownEnd, a.endAtFence(k).Log)
 					}
 				case resp.Err == nil:

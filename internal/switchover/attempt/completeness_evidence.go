@@ -34,14 +34,16 @@ func (s *switchLeader) mirrorGates(ctx context.Context, m *switchover.Mirror) []
 	}
 	var comparing sync.WaitGroup
 	defer comparing.Wait()
-	if !m.Periodic { // a switch may follow, and its clients must not have to wait for this comparison
+	if !m.Periodic {
+		// A switch may follow this check, and will need to know whether retention has deleted records from the copies. Compare the
+		// clusters' log starts now, while no client has to wait.
 		comparing.Go(func() { s.Copier().CompareRetention(ctx, m.Mirror) })
 	}
 	return m.Gates(ctx, c)
 }
 
-// deferTopics sets the Disposition to completeness.MovesLater in each topic whose Disposition equals from. A different step then checks
-// those topics.
+// deferTopics excludes one class of topics from a check for missing records, because another step of the switch checks that class. The
+// second parameter selects the class. deferTopics relabels these topics as completeness.MovesLater.
 func deferTopics(topics []completeness.Topic, from completeness.Disposition) []completeness.Topic {
 	for i := range topics {
 		if topics[i].Disposition == from {
@@ -83,9 +85,9 @@ func (s *switchLeader) classifyTopics(m *switchover.Mirror, all kadm.TopicDetail
 	return topics
 }
 
-// deletedByClients reports whether clients have deleted the copy of the source's topic t. A switch must not report such a topic as missing.
-// f is the ledger's entry about a deleted copy of that name, or nil. Without topic ids the result is false, because t may be a later topic
-// of the same name.
+// deletedByClients reports whether clients have deleted a topic on the destination, while the source still has its original, t. A switch
+// must not report such a topic as missing. f is the ledger's entry about the deletion, or nil. Without topic ids the result is false,
+// because t may be a later topic of the same name.
 func deletedByClients(f *deletenote.Deletion, t kadm.TopicDetail) bool {
 	id := ledger.ID(t.ID)
 	clientsDeleted := f.CopyGone() && f.Cause == deletenote.Retired
@@ -105,8 +107,9 @@ func (s *switchLeader) siblingOfTopic(siblings []string, t kadm.TopicDetail) str
 	return ""
 }
 
-// readMoved fills in the partitions of the topics that an earlier switch has moved. It reads no offsets of topics that are being mirrored
-// back into the source.
+// readMoved gathers evidence about the topics that an earlier switch has moved: how far each partition was copied, and where the source's
+// log begins and ends. It stores the evidence in the elements of the last parameter. A topic that is being mirrored back into the source
+// can't lack records on the destination, so its offsets are not read.
 func (s *switchLeader) readMoved(ctx context.Context, m *switchover.Mirror, all kadm.TopicDetails, topics []completeness.Topic) {
 	var moved []completeness.Topic // the elements share their Partitions slices with the elements of topics
 	for i := range topics {
@@ -131,8 +134,8 @@ func (s *switchLeader) readMoved(ctx context.Context, m *switchover.Mirror, all 
 		p.Start = start.Offset
 		p.End = end.Offset
 	})
-	// Mirroring back into the source may have begun since the first call of findCopies. The source's logs would then have grown by this
-	// cluster's own records.
+	// A failback may have begun since the first call of findCopies, and copied the destination's records into the source. These records
+	// would look as if the destination lacked them. So read the ledgers again.
 	if left := doubtful(); len(left) > 0 && s.findCopies(ctx, m, all, moved, time.Now()) != nil {
 		eachPartition(moved, func(topic string, _ int32, p *completeness.Partition) {
 			_, doubted := slices.BinarySearch(left, topic)
@@ -174,8 +177,9 @@ func (s *switchLeader) findCopies(
 	return err
 }
 
-// firstMissingOffset returns the first source offset that the partition has neither copied nor received through `lockstep late append`. For
-// a partition that is still being copied, it returns math.MaxInt64, because that partition will get all records.
+// firstMissingOffset returns the first offset of the source's partition that the destination lacks. Diverged records count as present if
+// the operator has appended them to the destination, with `lockstep late append`. If the partition is still being copied, it will get all
+// records, and the result is math.MaxInt64.
 func (s *switchLeader) firstMissingOffset(p *ledger.Partition) int64 {
 	switch {
 	case p.Flows() && s.View.Role(p).Follows():
@@ -183,7 +187,7 @@ func (s *switchLeader) firstMissingOffset(p *ledger.Partition) int64 {
 	case !latenote.Stopped(p.Record):
 		return p.Position()
 	}
-	appended, _ := latenote.AppendedOf(s.View, p.Record) // if the ledger note can't be read, more records are reported as missing
+	appended, _ := latenote.AppendedOf(s.View, p.Record) // Ignoring the error is safe: the appended records then count as missing.
 	return max(latenote.SeenOf(s.View, p.Record).From, appended.Next)
 }
 

@@ -15,10 +15,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
-// oldestAfterDecision returns a function that reports whether a partition's copy has the source's oldest records. The function uses the
-// mirror's own comparison where possible. That comparison omits new partitions, and partitions that could not be read. Such a partition's
-// copy has the oldest records if two conditions hold: the copy began no later than the source's log, and the destination has deleted none
-// of its records.
+// oldestAfterDecision returns a function that reports whether a partition's copy has the source's oldest records. The mirror regularly
+// compares where the logs of both clusters begin, and the function uses the last result.
+//
+// That result omits new partitions, and partitions that could not be read. Such a partition's copy has the oldest records if two conditions
+// hold: the copy began no later than the source's log, and the destination has deleted none of its records.
 func (a *switchFailover) oldestAfterDecision(ctx context.Context) func(partkey.Key) completeness.Oldest {
 	var topics, begunLate []string
 	uncompared := map[partkey.Key]*ledger.PartitionState{}

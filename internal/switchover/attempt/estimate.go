@@ -14,12 +14,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// These constants estimate the parts of a switch's pause, on two cores that also run the brokers and the clients. They are fitted to the
-// benchmarks' switches of 15 to 50,000 partitions. TestThePauseHoldsOnlyWhatItMust counts the work that they represent.
+// These constants are used to estimate how long a switch makes clients wait. They are fitted to benchmarks with 15 to 50,000 partitions, in
+// which Lockstep shared two cores with the brokers and the clients. TestThePauseHoldsOnlyWhatItMust checks how much work a switch does
+// during that wait.
 const (
 	basePause = 300 * time.Millisecond
-	// transactionPause is the time for one transaction in the ledger. The switch needs one transaction for each partition of the ledger
-	// topic, unless that partition stores only the states of idle partitions.
+	// transactionPause is the time that one transaction on the ledger topic takes. A switch needs up to one transaction for each partition
+	// of that topic. Mirrored topics that get no writes cause no transaction.
 	transactionPause = 10 * time.Millisecond
 	partitionPause   = 80 * time.Microsecond
 	// idlePause replaces partitionPause for the partitions of an idle topic. The estimate treats a topic as idle if the mirror has stored
@@ -41,8 +42,8 @@ const (
 	retryWait = time.Second
 	// heartbeatWait is heartbeat.interval.ms. A member learns from a heartbeat that it must join again.
 	heartbeatWait = 3 * time.Second
-	// findTrips is the number of requests that a client needs to find its leaders or its coordinator. loginTrips is the number of further
-	// round trips for two logins with TLS.
+	// findTrips is the number of round trips that a client needs to find its leaders or its coordinator. If the client must log in,
+	// loginTrips is added, which is enough for two logins with TLS.
 	findTrips, loginTrips = 5, 14
 )
 
@@ -56,9 +57,12 @@ type estimate struct {
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
-// estimateOf computes an estimate from the gates' measurements. last is the report of the newest switch. logins is true if the clients are
-// assumed to log in. idle is the number of partitions in idle topics, and failovers is the number of partitions that fail over while the
-// clients wait.
+// estimateOf predicts how long a switch would make clients wait, from the gates' measurements. The other parameters are:
+//   - partitions: the number of the mirror's partitions.
+//   - idle: how many of them are in topics that are fully copied and get no writes.
+//   - failovers: how many of them must fail over while the clients wait.
+//   - last: the report of the previous switch.
+//   - logins: whether the clients are assumed to log in.
 func estimateOf(gates []switchover.Gate, partitions, idle, failovers int, last switchover.Report, logins bool) (e estimate) {
 	var m switchover.Measurements
 	for _, g := range gates {
@@ -111,9 +115,9 @@ func estimateOf(gates []switchover.Gate, partitions, idle, failovers int, last s
 	return e
 }
 
-// recurringWork returns the part of a past switch's pause that the next switch will need again, which excludes the time spent copying
-// backlogs. drain is how long the past switch waited for open transactions. planned is true only for a successful planned switch, because a
-// switch from a lost source measures neither time.
+// recurringWork takes two durations from the report of a past switch, to predict the next switch. The first result is how long the clients'
+// requests waited, without the time spent copying a backlog. The second is how long the switch waited for open transactions. The third
+// result says whether these durations are valid, which requires a successful planned switch.
 func recurringWork(r switchover.Report) (work, drain time.Duration, planned bool) {
 	for _, s := range r.Steps {
 		switch s.Name {

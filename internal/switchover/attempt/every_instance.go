@@ -25,8 +25,9 @@ const (
 	failbackRetryPause = 10 * time.Second
 )
 
-// runUpkeep does the remaining work for each state of a mirror's switch. Every instance runs it, so the work is done even if the instance
-// that ran the switch dies (W12). inherited is the sequence number of the state that this process found when it started.
+// runUpkeep watches a mirror's switch state in the ledger, and does the background work that each state needs. For example, it gives up an
+// overdue switch, and restarts mirroring into the cluster that the clients have left. Every instance runs it, so this work is done even if
+// the instance that ran the switch dies (W12). inherited is the sequence number of the state that this process found when it started.
 func (s *switchLeader) runUpkeep(ctx context.Context, mirror string, inherited int64) {
 	side := s.State(mirror).Side
 	s.EachState(ctx, mirror, func(ctx context.Context, st ledger.Switch) {
@@ -46,11 +47,13 @@ func (s *switchLeader) runUpkeep(ctx context.Context, mirror string, inherited i
 				wg.Go(func() { s.prepareForReturn(ctx, mirror) })
 			}
 			if came {
-				// This call only makes [ledger.View.CopyComplete] true sooner, so its error is ignored.
+				// The proxy relies on the end offsets of the completed copies only after this instance has read the whole ledger again
+				// ([ledger.View.CopyComplete]). This call merely speeds that up, so its error is ignored.
 				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) })
 			}
 			if came && st.Instance == s.ID && !st.Lost {
-				// Removing the moved groups' members from the source only avoids a warning, so the error is ignored.
+				// If the moved consumers stay in their groups on the source, the checks of other mirrors and waves warn of running clients.
+				// That is the only harm, so the error is ignored.
 				wg.Go(func() { _ = s.DismissMovedMembers(ctx, mirror, epoch.SideSource) })
 			}
 			if st.Side == epoch.SideSource && s.Cluster == sites.First {
@@ -60,8 +63,8 @@ func (s *switchLeader) runUpkeep(ctx context.Context, mirror string, inherited i
 				s.keepMirroring(ctx, mirror, st)
 			}
 		case st.Leader == "":
-			// A switch is under way, and this ledger leads it. If the instance that runs the switch has died, the clients would wait for
-			// ever unless another instance gives the switch up.
+			// A switch is under way, and its state is not a copy from the other ledger (Leader is empty), so it can be given up here. If
+			// the instance that runs the switch has died, the clients would otherwise wait for ever.
 			s.giveUpWhenOverdue(ctx, mirror, st, st.Instance == s.ID && st.Seq == inherited)
 		}
 	})
@@ -83,8 +86,9 @@ func (s *switchLeader) giveUpWhenOverdue(ctx context.Context, mirror string, st 
 	}
 }
 
-// keepMirroring runs while the clients are on the source. It gives a failback command to each partition that a switch has left failed over.
-// It keeps checking until ctx ends, because the failover command of an abandoned switch may reach the ledger late.
+// keepMirroring makes sure that this cluster mirrors the other cluster while the clients are there. A switch leaves this cluster's
+// partitions failed over if it moves the clients away, or if it is given up. keepMirroring gives these partitions a failback command. It
+// keeps checking until ctx ends, because a failover command of an abandoned switch may reach the ledger late.
 func (s *switchLeader) keepMirroring(ctx context.Context, mirror string, st ledger.Switch) {
 	pace := failbackPacer{began: time.Now()}
 	for pauses := backoff.New(switchover.QuickPause, switchover.RequestTimeout); ctx.Err() == nil; {
@@ -108,10 +112,13 @@ func (s *switchLeader) keepMirroring(ctx context.Context, mirror string, st ledg
 			case p.Command.Desired != epoch.StateStopped && now.Sub(p.Command.At) <= failbackRetryPause:
 				// The instance that mirrors the partition has just refused a failback. The command is given again later.
 			case p.Prepared() || st.AbortReason != "":
-				// The switch was given up, so the failback is not rate-limited.
+				// The partition's failover belongs to a switch that was given up. Fail it back at once. The rate limit only protects
+				// clients that have just moved, and no client has.
 				failbacks = append(failbacks, failbackCommand(p, st.Seq, now))
 			case copier.AwaitsSource(mirror, p.Topic, p.Partition):
-				waiting++ // The other cluster has yet to fail the partition over.
+				// The clients have just moved away, and their new cluster has yet to fail its partition over. A failback here could only
+				// wait for that.
+				waiting++
 			default:
 				paced = append(paced, failbackCommand(p, st.Seq, now))
 			}
@@ -132,15 +139,15 @@ func (s *switchLeader) keepMirroring(ctx context.Context, mirror string, st ledg
 	}
 }
 
-// removeMovedMembers removes the members that have left the destination from their groups on the destination. The members would otherwise
-// stay in the groups until their sessions time out (W16).
+// removeMovedMembers cleans up the consumer groups on the destination, after the clients have left that cluster. It removes the departed
+// members, which would otherwise stay until their sessions time out (W16).
 func (s *switchLeader) removeMovedMembers(ctx context.Context, mirror string) {
 	m, err := s.Mirror(mirror)
 	if err != nil || m.Group == nil {
 		return
 	}
-	// Skip this if the clients of another mirror or wave are on this cluster. A group that no front has seen yet may belong to those
-	// clients, and its members would then still be active here.
+	// RemoveReaders removes the members of every group that reads the mirror's topics. That is safe only if no other mirror or wave has its
+	// clients on the destination. Otherwise a group that no front has seen yet might be theirs, and still be running.
 	if !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.EffectiveState(name).Side == s.Cluster.Side() }) {
 		_, err = groupmove.RemoveReaders(ctx, m.Destination, s.WithoutMovedGroups(m).Group, m.Topic)
 	}
@@ -150,12 +157,12 @@ func (s *switchLeader) removeMovedMembers(ctx context.Context, mirror string) {
 	}
 }
 
-// prepareForReturn runs after the clients have left the destination, and prepares the destination for their return. It only saves time,
-// because the mirror's next refresh finds the new topics too.
+// prepareForReturn runs after the clients have left this cluster. It removes them from their consumer groups here, and makes the mirror
+// into this cluster look for topics to copy at once. This only saves time, because the mirror also looks for new topics periodically.
 func (s *switchLeader) prepareForReturn(ctx context.Context, mirror string) {
 	s.removeMovedMembers(ctx, mirror)
-	// The clients and their topics have just moved to the mirror's source. So if the mirror still has no partitions, it has not reached the
-	// source yet, and must try again.
+	// The clients' topics are now on the other cluster, so the mirror into this cluster should find some. If it has no partitions, it could
+	// not connect to that cluster yet, so look again.
 	for pauses := backoff.New(switchover.RetryPause, time.Minute); ; {
 		s.Control.DiscoverNewTopics(ctx, mirror)
 		if len(s.Partitions(mirror)) > 0 || s.Mirrors()[mirror] == nil || !pauses.Sleep(ctx) {
@@ -172,9 +179,11 @@ func (s *switchLeader) giveUp(ctx context.Context, mirror string, st ledger.Swit
 	return s.Store(ctx, mirror, st)
 }
 
-// failbackCommand returns a failback command with the lowest sequence number that the mirroring instance accepts. If this instance hangs
-// before it has stored the command, any later failover command has a higher number and wins. So the delayed failback can't truncate what
-// clients wrote after that failover (W12).
+// failbackCommand returns a command that fails a partition back. Of a partition's commands, the one with the highest sequence number wins,
+// and this command gets the lowest number that is still accepted.
+//
+// Suppose that this instance hangs, and stores the command only after a later failover. The failover's command then has the higher number.
+// So the delayed failback can't truncate what clients have written since (W12).
 func failbackCommand(p *ledger.Partition, switchSeq int64, now time.Time) ledger.Command {
 	seq := p.Record.CommandSeq
 	if p.Command != nil {
@@ -197,17 +206,20 @@ func failoverCommand(p *ledger.Partition, switchSeq int64, now time.Time) ledger
 // the brokers down for the clients that have just moved.
 type failbackPacer struct {
 	began time.Time
-	given int // given is how many failbacks have been counted against the allowance from firstFailbacks and minFailbackRate.
+	// Some failbacks may begin regardless of the load: firstFailbacks at once, and minFailbackRate more each second. given is how many of
+	// these have begun.
+	given int
 }
 
 const (
-	// firstFailbacks is the number of failbacks that may begin immediately. The source fails its busy partitions over first, so the first
-	// failbacks include those partitions.
+	// firstFailbacks is the number of partitions that may begin their failback immediately after a switch. They include the partitions that
+	// clients are writing to, because the clients' new cluster fails those over first.
 	firstFailbacks = 1000
-	// concurrentFailbacks is how many of the remaining partitions may be in LOG_ALIGNMENT at a time. These partitions first wait until the
-	// source has failed over its last partition.
+	// concurrentFailbacks is how many partitions may be in LOG_ALIGNMENT at a time, once firstFailbacks is used up. These further failbacks
+	// begin only after the clients' new cluster has failed over all its partitions.
 	concurrentFailbacks = 400
-	// minFailbackRate is the number of failbacks that may begin each second in any case, because partitions on either cluster may be stuck.
+	// minFailbackRate is the number of failbacks that may begin each second even if the other limits would allow none. Without it, stuck
+	// partitions on either cluster could block all remaining failbacks.
 	minFailbackRate = 20
 )
 

@@ -33,16 +33,20 @@ type endsReader struct {
 	skipped skippedPartitions
 	once    ctxsync.Once[ends.Snapshot]
 
-	preFence *preFenceEnds      // the earlier reading to reuse; nil if all ends must be read
-	stale    []partkey.Key      // the partitions whose ends may have changed since preFence
-	unlisted []ledger.TopicHash // the topics that clients have written to and that preFence lacks
+	// preFence holds the log end offsets that the switch read before the state FENCED. If it is set, only the offsets that may have changed
+	// are read again.
+	preFence *preFenceEnds
+	stale    []partkey.Key // the partitions whose ends may have changed since preFence
+	// unlisted identifies the topics that clients have written to during the switch, but that were not in the cluster's topic list before
+	// the state FENCED.
+	unlisted []ledger.TopicHash
 }
 
-// reusePreFence limits the reading to the partitions whose ends may have changed, because clients wait during the reading. v holds the ends
-// that were read while the clients were still working. t lists the topics that clients have written to since then. If v or t is nil, all
-// ends are read.
+// reusePreFence makes the reader query only the log end offsets that may have changed, because clients wait during the query. v holds the
+// offsets from before the state FENCED. t lists the topics that clients have written to since then. If either is nil, the reader queries
+// all offsets.
 //
-// reusePreFence also removes the topics that have changed from v.idle.
+// A topic that has changed is also removed from v.idle, the set of topics that the switch can skip.
 func (f *endsReader) reusePreFence(v *preFenceEnds, t *ledger.Touched, view *ledger.View) {
 	if v == nil || t == nil {
 		return
@@ -63,8 +67,9 @@ func (f *endsReader) reusePreFence(v *preFenceEnds, t *ledger.Touched, view *led
 	}
 }
 
-// countUnlisted counts the topics that clients have written to, but that the cluster has not listed. Such a topic appears neither in the
-// reading from before the state FENCED (f.preFence) nor in the topic list later.
+// countUnlisted counts the topics that clients have written to, but that the cluster's Metadata responses omit. This can happen if
+// Lockstep's user may not describe a topic. A topic counts if it was missing before the state FENCED, and is still missing from the given
+// newer list.
 func (f *endsReader) countUnlisted(later *ask.Snapshot, view *ledger.View) int {
 	if len(f.unlisted) == 0 {
 		return 0
@@ -73,7 +78,7 @@ func (f *endsReader) countUnlisted(later *ask.Snapshot, view *ledger.View) int {
 	return len(still)
 }
 
-// read reads the log ends that may have changed since f.preFence, or all log ends if f.preFence is nil.
+// read queries the log end offsets. If the reader has offsets from before the state FENCED, it queries only those that may have changed.
 func (f *endsReader) read(ctx context.Context) (ends.Snapshot, error) {
 	if f.preFence == nil {
 		return f.Read(ctx)
@@ -81,8 +86,8 @@ func (f *endsReader) read(ctx context.Context) (ends.Snapshot, error) {
 	return f.Renew(ctx, f.preFence.ends, f.stale)
 }
 
-// newEndsReader returns a reader for the log ends and last stable offsets of cl, which is one of the mirror's two clusters. A source's log
-// is known to be stable as far as it has been copied.
+// newEndsReader returns a reader for the log end offsets and last stable offsets of cl, which is one of the mirror's two clusters. If cl is
+// the source, the reader doesn't query the last stable offset of a fully copied partition. That log is known to be stable up to its end.
 func (s *switchLeader) newEndsReader(m *switchover.Mirror, cl *kgo.Client, w skippedPartitions) *endsReader {
 	r := &endsReader{skipped: w, Reader: ends.Reader{Client: cl, Wanted: s.MovedTopics(m), Without: w.has, Stable: true}}
 	if cl == m.Source {
@@ -112,8 +117,8 @@ func (f *endsReader) get(ctx context.Context) (ends.Snapshot, error) {
 		var waited bool
 		marking.Go(func() { waited, unmarked = awaitMarkers(ctx, f.Client) })
 		if f.preFence != nil {
-			// Read without waiting for the markers first. Hardly any transaction has begun since the earlier reading. And if a marker is
-			// missing, the log's last stable offset shows that.
+			// To save time, query the offsets while still waiting for the markers. A marker is rarely missing, because the fronts have let
+			// no transaction begin since the state ARMED. If one is missing, the log's last stable offset shows that.
 			e, err := f.read(ctx)
 			marking.Wait()
 			if err == nil && waited && unmarked == nil {
@@ -214,7 +219,8 @@ func (w skippedPartitions) has(k partkey.Key) bool {
 	return found
 }
 
-// inTopic reports whether any partition of the topic is skipped. A failback must not assume that such a topic is safe to truncate.
+// inTopic reports whether the forced switch has left out any partition of the topic. The destination may then lack some of the topic's
+// records, so a failback must not truncate them on the former source.
 func (w skippedPartitions) inTopic(topic string) bool {
 	return slices.ContainsFunc(w, func(name string) bool { return name[:max(strings.LastIndexByte(name, '-'), 0)] == topic })
 }

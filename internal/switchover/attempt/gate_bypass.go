@@ -58,7 +58,8 @@ func (s *switchLeader) writersGate(ctx context.Context, r request, m *switchover
 				return false // No readable ledger entry says that the partition belongs to this mirror.
 			}
 
-			// The clients leave the destination, where they write to the mirror's partitions that have failed over.
+			// This is a switch back, so the clients are on the destination now. Watch the mirror's failed-over partitions, because only
+			// these accept writes there.
 			failedOver := p.Record.State == epoch.StateStopped && p.Record.Mirror == m.Mirror
 			return failedOver && !ledger.IsDrillTopic(k.Topic)
 		}
@@ -70,8 +71,8 @@ func (s *switchLeader) writersGate(ctx context.Context, r request, m *switchover
 	return []switchover.Gate{s.bypassWatchOf(m.Mirror, st).Gate(ctx, c, reuse)}
 }
 
-// bypassWatchOf returns the mirror's bypassWatch. It creates a new watch for each state of the switch, because the clients may have been on
-// the other cluster in between.
+// bypassWatchOf returns the mirror's detector for producers that write directly to the brokers. Whenever the switch's state has changed, it
+// starts a new detector. The old measurements are useless then, because the clients may have changed clusters.
 func (s *switchLeader) bypassWatchOf(mirror string, st ledger.Switch) *bypassWatch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -83,7 +84,8 @@ func (s *switchLeader) bypassWatchOf(mirror string, st ledger.Switch) *bypassWat
 	return l
 }
 
-// knownIDs returns the ids that the ledgers have for a topic.
+// knownIDs returns all topic ids by which a client may refer to a topic. Each cluster's ledger has two: the id that the brokers use, and
+// the id that the proxy shows to clients.
 func (s *switchLeader) knownIDs(topic string) (all []ledger.ID) {
 	for h := range s.Ledgers {
 		ids := h.View.TopicIDs(topic)

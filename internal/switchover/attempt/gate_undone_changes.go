@@ -17,9 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// changesGate is a gate for a switch back to a source that doesn't mirror this cluster. It warns of topic configs and log start offsets
-// that were changed on this cluster. These changes would be lost, because Lockstep changes no topic on a source. undoneGates warns of the
-// topics and partitions that only one cluster has.
+// changesGate is a gate for a switch back to a source that doesn't mirror the destination. It warns of topic configs and log start offsets
+// that were changed on the destination. Lockstep doesn't apply such changes to the source, so the clients would find the old values there.
+// undoneGates warns of the topics and partitions that only one cluster has.
 func (s *switchLeader) changesGate(ctx context.Context, m *switchover.Mirror) switchover.Gate {
 	const name = "changed settings"
 	here, errHere := readTopicSettings(ctx, m.Destination, s.MovedTopics(m))
@@ -55,11 +55,11 @@ func (s *switchLeader) changesGate(ctx context.Context, m *switchover.Mirror) sw
 	return switchover.Warn(name, strings.Join(texts, "; "), "make the same changes on the source, or "+mirrorBackRemedy)
 }
 
-// startsAbove reports whether a failed-over log may begin above offset, as clients count offsets. physical is the log start offset at the
-// broker.
+// startsAbove reports whether the start offset that clients see in a failed-over log may be above the given offset. physical is the log
+// start offset at the broker.
 //
-// The result is an estimate, made by counting back from the offset of the failover. Transaction markers on the source can cause a wrong
-// true, and hidden batches in the copy can cause a wrong false.
+// The start offset is only estimated. It is the offset at which the failover took place, minus the number of offsets that the broker still
+// has before that point. Transaction markers on the source make the estimate too high, and hidden batches in the copy make it too low.
 func startsAbove(r *ledger.PartitionState, physical, offset int64) bool {
 	if physical == 0 || r.Left == nil {
 		return false
@@ -83,8 +83,8 @@ func (a *topicSettings) differingConfigs(b *topicSettings) (keys []string) {
 			continue
 		}
 
-		// Own is true if the topic sets the key itself. If neither topic sets the key, only the brokers' defaults differ, and no change
-		// would be undone.
+		// Report the key only if one of the topics sets it explicitly (Own). Otherwise the difference comes from the brokers' defaults, and
+		// nobody has changed the topic.
 		if a.configs.Own[key] || b.configs.Own[key] {
 			keys = append(keys, key)
 		}

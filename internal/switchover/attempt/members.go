@@ -17,8 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// With two sites, a planned switch first creates the groups' seats. Only then does it copy the state ARMED into the ledger that the fronts
-// follow. So no client has to wait while the seats are created. During that time, the switch can be cancelled or given up as usual.
+// With two sites, a planned switch creates the groups' seats before it does anything that clients could notice. The state ARMED is already
+// in the destination's ledger then. But the fronts obey the source's ledger, which gets that state only when the seats exist. Meanwhile,
+// the switch can be cancelled or given up as usual.
 
 const (
 	// seatLimit is the time limit for creating the seats. seatRounds limits the number of rounds, each of which adds the groups that have
@@ -60,8 +61,8 @@ func (a *attempt) createSeats(ctx context.Context) error {
 		return nil
 	}
 	for began, rounds, done := time.Now(), 1, false; ; {
-		// Collect the fronts' lists of group members for every ARMED state, including the last. When the fronts later acknowledge FENCED,
-		// they report only what has changed since that last list.
+		// Each round of this loop stores the state ARMED again, and the fronts respond with their lists of group members. The lists of the
+		// last round must be collected too, because in the state FENCED the fronts report only the changes since then.
 		if err := a.collectFrontMembers(ctx); err != nil || done {
 			return err
 		}
@@ -99,16 +100,17 @@ func (a *attempt) createSeats(ctx context.Context) error {
 
 const membersUnknown = "it is not known which groups have members, so their consumers may skip records"
 
-// renewArmed stores the state ARMED again. This extends the attempt's time limit, and makes the fronts report the group members whose
-// requests they have forwarded.
+// renewArmed stores the state ARMED again, with a new sequence number. That restarts the state's time limit. It also makes the fronts
+// report the group members that they have seen, as they do for each new state. The seats are created from these reports.
 func (a *attempt) renewArmed(ctx context.Context) error {
 	next := a.st
 	next.Seq++
 	return a.store(ctx, next)
 }
 
-// stayArmed calls renewArmed periodically while f runs. A longer time limit would not do instead, because it would also delay giving up the
-// attempt of an instance that has died.
+// stayArmed keeps the switch from timing out in the state ARMED while f runs. It periodically calls renewArmed, which restarts the state's
+// time limit. Simply setting a longer limit would be worse: if this instance died, the other instances would wait that much longer before
+// giving the switch up.
 func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) error {
 	running, done := context.WithCancel(ctx)
 	var renewing errgroup.Group
@@ -127,8 +129,8 @@ func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) 
 	return err
 }
 
-// collectFrontMembers waits until each front has responded to the attempt's current state. A front responds by storing in the ledger the
-// group members whose requests it has forwarded. The seats are created from those lists.
+// collectFrontMembers gathers the group members for which the switch must create seats. For each new state of the switch, every front
+// stores in the ledger the members whose requests it has forwarded. collectFrontMembers waits for these lists from all fronts.
 func (a *attempt) collectFrontMembers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 	defer cancel()
@@ -169,7 +171,8 @@ func (a *attempt) describeGroups(ctx context.Context) (*seating.GroupSnapshot, e
 	return groups, nil
 }
 
-// seatsDeadline returns the deadline for work on the seats. It reserves a fifth of the remaining pause for moving the clients.
+// seatsDeadline returns the deadline for work on the seats. Of the time that clients may still be kept waiting (--max-pause), it reserves a
+// fifth for moving them.
 func (a *attempt) seatsDeadline() time.Time { return a.deadline.Add(-time.Until(a.deadline) / 5) }
 
 // finishSeats brings the seats up to date, after the groups' offsets have been copied for the last time. groups is the result of
@@ -190,8 +193,8 @@ func (a *attempt) finishSeats(ctx context.Context, groups *seating.GroupSnapshot
 	return err
 }
 
-// checkEvictions returns warnings about the groups that have no seats. It fails if such a group may skip records, unless the switch is
-// forced.
+// checkEvictions returns warnings about the groups that have no seats. The consumers of such a group lose their positions, and risk
+// skipping records in partitions without a committed offset. If a group has that risk, checkEvictions fails, unless the switch is forced.
 func (a *attempt) checkEvictions(ctx context.Context, groups *seating.GroupSnapshot, moves func(string) bool) (warnings []string, _ error) {
 	evicted, unseen, err := a.seats.Evictions(ctx, groups, moves)
 	if err != nil && !a.req.Force {

@@ -19,7 +19,8 @@ import (
 
 const (
 	consumersGate = "consumers"
-	// maxSkippingGroups limits how many groups are listed in the ledger as groups that may skip records.
+	// maxSkippingGroups limits the ledger's list of groups that risk skipping records in a switch. A group has that risk if it gets no
+	// seats, and lacks a committed offset for some partition.
 	maxSkippingGroups = 1000
 	sweepEvery        = time.Minute
 )
@@ -60,8 +61,8 @@ func (s *switchLeader) checkConsumers(ctx context.Context, p *switchPlan) switch
 	return switchover.GateOf(found...)
 }
 
-// storeSkippingGroups stores in the ledger which groups may skip records, according to a check. The status uses the list, and so does a
-// later switch with --lost, which can't query the source.
+// storeSkippingGroups stores in the ledger which groups would risk skipping records, as found by the gates whose results are in p. The
+// status uses the list. So does a later switch with --lost, which can't query the source.
 func (s *switchLeader) storeSkippingGroups(ctx context.Context, p *switchPlan) {
 	if p.forecast == nil {
 		return
@@ -120,8 +121,9 @@ func (s *switchLeader) sweepSeats(ctx context.Context) {
 	}
 }
 
-// keepTimeouts stores in the ledger the long timeouts that group members use when they join through this instance. It repeats this
-// periodically even if no timeout has changed, because another instance may have overwritten or removed a ledger note.
+// keepTimeouts stores in the ledger the session and rebalance timeouts of the groups that join through this instance, if they exceed the
+// clients' defaults. A later switch gives these timeouts to the groups' seats. keepTimeouts repeats the work even if no timeout has
+// changed, because another instance may have overwritten or removed the ledger note.
 func (s *switchLeader) keepTimeouts(ctx context.Context) {
 	var version int64
 	var looked time.Time

@@ -63,21 +63,24 @@ func preparedFor(p *ledger.Partition, seq int64) bool {
 	return p.Prepared() && p.Mark() == seq && p.Pending()
 }
 
-// trackPrepared adds the failover command that was stored in advance for p to the commands that a waits for.
+// trackPrepared makes the switch wait for the partition p, whose failover command was stored before the state FENCED.
 func (a *switchFailover) trackPrepared(p *ledger.Partition) {
 	a.commands = append(a.commands, *p.Command)
 	a.commandTopicIDs[keyOf(p)] = p.Record.TopicID
 }
 
-// activatePrepared begins to track the failover commands that were stored in advance. It also stores the ledger note that lets the
-// mirroring instances carry those commands out. It returns the timestamp that all failover commands of the attempt share.
+// activatePrepared puts into effect the failover commands that the switch stored before the state FENCED. It adds their partitions to those
+// that the switch waits for. It also stores the ledger note that lets the instances carry the commands out. It returns the timestamp that
+// all failover commands of this switch share.
 func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ error) {
 	at = time.Now()
 	d := &completenote.SourceEnds{Seq: a.st.Seq, At: at.UTC()}
 	served := ledger.AllSupportPrepared(a.s.View.Instances(), at)
 	if a.st.Lost {
 		if !served || len(a.s.Siblings(a.m.Mirror)) > 0 {
-			// Waves wait for each other's failovers. So with waves, no failover can be postponed until the clients have moved.
+			// Normally, the failovers are postponed until the clients have moved. That is impossible if an instance runs an earlier
+			// release. It is also impossible with waves, because each wave's switch waits for the other waves' failovers before it moves
+			// its clients.
 			return at, nil
 		}
 		return at, a.storeCatchUpNote(ctx, d)
@@ -101,8 +104,8 @@ func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ 
 			// This attempt has stored no failover command in advance for the partition, so [switchFailover.putFailoverCommands] handles the
 			// partition.
 		case early || !served:
-			// An earlier release doesn't support commands that are stored in advance, and fails the partition over at once. The copy may
-			// then end before the source's log does.
+			// The partition is already failing over, or an instance with an earlier release has started. Such a release can't postpone a
+			// failover command, and carries it out at once. The copy may then end before the source's log does.
 			return at, errors.New("an instance of an earlier release has started meanwhile: switch again")
 		case preparedFor(p, a.st.Seq) && !a.skipped.has(keyOf(p)) && p.Log.Open() != nil:
 			d.At = p.Command.At
@@ -123,12 +126,12 @@ func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ 
 	return d.At, a.storeCatchUpNote(ctx, d)
 }
 
-// mayFailOverLater reports whether a partition may fail over after the clients have moved. there holds the source's log ends, and here the
-// destination's topics.
+// mayFailOverLater reports whether a partition's failover can be postponed until the clients have moved. The second parameter has the
+// source's log ends, and the third has the destination's topics.
 //
 // The source's log must be stable. The destination must still have the partition, under the leader that acknowledged the copied records.
-// Otherwise the clients could move to a copy that lacks records, because the mirror may notice a deletion or an election only seconds
-// later.
+// The mirror may notice a deletion or an election only seconds later, so without this check the clients could move to a copy that lacks
+// records.
 func mayFailOverLater(p *ledger.Partition, there ends.Snapshot, here *ask.Snapshot) bool {
 	end := there.Of[keyOf(p)]
 	id := ledger.ID(there.Topics.Topics[p.Topic].ID)
@@ -150,8 +153,8 @@ func mayFailOverLater(p *ledger.Partition, there ends.Snapshot, here *ask.Snapsh
 		return false // The destination's topic has been created again.
 	}
 
-	// PEpoch is the destination's leader epoch under which the mirror began the newest range of the log. Batches that were written under a
-	// later epoch are hidden from clients, because the election may have lost records before them (F4a).
+	// The destination must have had no leader election since the mirror began to write under the leader epoch PEpoch. An election may have
+	// lost copied records, so Lockstep hides the batches that were written under a later epoch (F4a).
 	return is.LeaderEpoch == p.Log.Open().PEpoch
 }
 
@@ -170,9 +173,11 @@ func (a *switchFailover) readOwnerReports() {
 	}
 }
 
-// isComplete reports whether a partition is completely copied, and so may fail over after the clients have moved. A report in
-// a.ownerReports is not enough, because its sender may no longer mirror the partition. So isComplete also checks the partition's position
-// in the ledger. Only the instance that now mirrors the partition can store that position (W34).
+// isComplete reports whether a partition is copied up to the source's log end, so that its failover can be postponed until the clients have
+// moved.
+//
+// The instance that mirrors the partition reports this in the ledger. But a report may come from an instance that has since lost the
+// partition. So isComplete also checks the partition's position in the ledger, which only the current instance can store (W34).
 func (a *switchFailover) isComplete(p *ledger.Partition) bool {
 	if !preparedFor(p, a.st.Seq) || !a.ownerReports.IsComplete(p) {
 		return false
@@ -184,11 +189,12 @@ func (a *switchFailover) isComplete(p *ledger.Partition) bool {
 	return end != nil && p.Position() >= end.Log
 }
 
-// failoverWait is how long the switch's report waits for the next partition to fail over, after the clients have moved.
+// failoverWait limits the wait for the failovers that a switch has postponed until the clients have moved. The switch stops waiting, and
+// writes its report, if no further partition has failed over for this long.
 const failoverWait = 20 * time.Second
 
-// awaitPending waits for the partitions that fail over after the clients have moved. It gives up if no partition has failed over for
-// failoverWait. It returns the partitions that have not failed over yet.
+// awaitPending waits for the failovers that a switch has postponed until after the clients' move. It gives up if no partition has failed
+// over for the duration failoverWait. It returns the partitions that have not failed over yet.
 func (s *switchLeader) awaitPending(ctx context.Context, parts []*ledger.Partition) []*ledger.Partition {
 	parts = slices.Clone(parts)
 	for moved := time.Now(); ; {
@@ -217,7 +223,8 @@ func (a *switchFailover) conclude(ctx context.Context) {
 		reading.Go(func() { last = a.readAfterDecision(ctx) })
 	}
 
-	// The busy partitions fail over first, and then the partitions of the idle topics.
+	// Wait in the order in which the partitions fail over: first those that clients were writing to, and then the topics without writes
+	// (a.idle).
 	began := time.Now()
 	due := a.s.awaitPending(ctx, a.complete)
 	a.writableAfter = time.Since(began)
@@ -237,7 +244,8 @@ func (a *switchFailover) conclude(ctx context.Context) {
 			plural.Of(len(due), "partition"), keyOf(due[0]), problem.Run("describe --topic", due[0].Topic)))
 	}
 
-	// If a partition has failed over at a lower offset than it had when it was complete, the partition has lost records in between.
+	// Before the clients moved, each of these partitions was copied up to the source's log end. If a partition has then failed over at a
+	// lower offset, the destination has lost records.
 	parts := slices.Concat(a.complete, idle)
 	var short []string
 	for _, was := range parts {
@@ -266,13 +274,16 @@ func (s *switchLeader) stillPending(parts []*ledger.Partition) []*ledger.Partiti
 	return slices.DeleteFunc(parts, func(p *ledger.Partition) bool { return !s.View.FailoverDue(s.View.Partition(p.Topic, p.Partition)) })
 }
 
-// concludeForPeer concludes the switchFailover that this instance has run at the request of a second Lockstep. If this instance doesn't
-// have that switchFailover, concludeForPeer only waits for the partitions to fail over, and returns only the instance's id.
+// concludeForPeer produces the final result of a failover that a switch on the other cluster's ledger has requested. It waits until the
+// partitions have failed over, and compares the clusters a last time.
+//
+// Only the instance that completed the copy has the data for that comparison. Any other instance just waits, and returns a result with
+// nothing but its id.
 func (s *switchLeader) concludeForPeer(ctx context.Context, m *switchover.Mirror, st ledger.Switch) failoverResult {
 	a := s.peerFailover.Load()
 
-	// The switchFailover holds what this instance found while it completed the copy. Only one call may remove it from s.peerFailover, so
-	// that it is concluded once. Any other call, including a call about a different attempt, only waits for the partitions to fail over.
+	// s.peerFailover holds the data for the last comparison. Only the call that removes the data from there makes the comparison, so that
+	// the comparison runs once. Every other call, including one about a different switch, just waits for the partitions to fail over.
 	seenHere := a != nil && a.m.Mirror == m.Mirror && a.st.Attempt == st.Attempt
 	if !seenHere || !s.peerFailover.CompareAndSwap(a, nil) {
 		s.awaitPending(ctx, s.Partitions(m.Mirror))
@@ -282,13 +293,15 @@ func (s *switchLeader) concludeForPeer(ctx context.Context, m *switchover.Mirror
 	return a.result(nil)
 }
 
-// expediteFailovers runs on every instance. When a client of this instance waits for a partition to fail over, expediteFailovers stores the
-// partition's failover command again. The instance that mirrors the partition then carries the command out at once.
+// expediteFailovers runs on every instance, and speeds up the failovers that its clients are waiting for. After a switch, partitions fail
+// over a few at a time. When a client waits for a partition, expediteFailovers stores the failover command again with CatchUp cleared. Such
+// a command is carried out at once.
 func (s *switchLeader) expediteFailovers(ctx context.Context) {
 	for ctx.Err() == nil {
 		var failovers []ledger.Command
 		for _, p := range s.View.NextAwaited(ctx) {
-			// Skip a topic that was written to recently. Such topics fail over first anyway, and more ledger writes would only delay them.
+			// Skip a topic that clients were writing to during the switch. The instances begin their failovers with such topics anyway, and
+			// more ledger writes would only delay them.
 			if d := completenote.Of(s.View, p.Record.Mirror, p.Command.At); d == nil || d.Ends[p.Topic] == nil {
 				c := *p.Command
 				c.CatchUp = false

@@ -28,12 +28,14 @@ type txnHandover struct {
 	warnings    []string
 	oldSnapshot *txnnote.Snapshot // oldSnapshot is the ledger entry about the transactional ids on the cluster that the clients leave.
 	store       txnnote.Store     // store reads and writes the ledger entries about transactional ids, including oldSnapshot.
-	// adopted lists the transactional ids for which Lockstep had obtained a producer id on the cluster that the clients leave.
+	// adopted lists the transactional ids whose producers came to their present cluster in an earlier switch, and were given a new producer
+	// id there. The ledger notes with these producer ids are deleted after this switch.
 	adopted []string
 }
 
 // handOverTxns stores in the ledger what the fronts need to let transactional producers continue after the switch (W5). It fails if a
-// transaction is open and the operator has not allowed it to be aborted. The parameter final may be nil if the source is lost.
+// transaction is open and the operator has not allowed it to be aborted. The last parameter reads the log end offsets of the cluster that
+// the clients leave, and may be nil if that cluster is lost.
 func (a *attempt) handOverTxns(ctx context.Context, final *endsReader) (h txnHandover, err error) {
 	var there kadm.DescribedTransactions
 	sourceLists := false
@@ -53,7 +55,8 @@ func (a *attempt) handOverTxns(ctx context.Context, final *endsReader) (h txnHan
 				switchover.FirstFew(h.aborted))
 		}
 	}
-	// No delay or error here may keep the clients on a lost source, so the request gets a time limit.
+	// If the source is lost, the clients must move even if the destination is slow to describe its transactions, or fails to. So that
+	// request gets a time limit, and its error doesn't stop the switch.
 	queryCtx := ctx
 	if a.req.Lost {
 		var cancel context.CancelFunc
@@ -99,9 +102,9 @@ func txnHolder(all kadm.DescribedTransactions, id string) *producers.Holder {
 	}
 }
 
-// txnIDEntries returns, for each transactional id, what the fronts need to let its producer continue after the switch. The parameter here
-// has the ids on the cluster that the clients move to, and the parameter there has the ids on the cluster that they leave. lost is true if
-// the ids for there could not be listed.
+// txnIDEntries returns, for each transactional id, what the fronts need to let its producer continue after the switch. `here` describes the
+// ids on the cluster that the clients move to. `there` describes the ids on the cluster that they leave, and `lost` is true if that cluster
+// could not list them.
 func (a *attempt) txnIDEntries(
 	ctx context.Context,
 	h *txnHandover,
@@ -165,8 +168,7 @@ func (a *attempt) txnIDEntries(
 		case (lost || l.Holder != nil) && p.Newest != nil:
 			out[id] = p // The cluster that the clients leave has the transactional id, or can't list its ids.
 		case l.Adoption != nil:
-			// The producer had earlier moved to the cluster that the clients now leave, and Lockstep had obtained a producer id for it
-			// there.
+			// The id is in use: its producer came to its present cluster in an earlier switch, and was given a new producer id there.
 			out[id] = p
 		case p.Client != nil && recentlyUsed(id):
 			// A producer has recently initialised the id, so the id can't have expired yet. Keep it, so that fenced producers stay fenced
@@ -186,7 +188,7 @@ func (a *attempt) recentlyInitialised() func(id string) bool {
 	return func(id string) bool { return slices.Concat(own()[id], others()[id]).Recent(time.Now()) }
 }
 
-// addTo adds the handover's warnings and aborted transactions to got.
+// addTo adds the outcome of moving the transactional ids to a switch's result: the warnings, and the transactions that were aborted.
 func (h txnHandover) addTo(got *failoverResult) {
 	got.Warnings = append(got.Warnings, h.warnings...)
 	if len(h.aborted) > 0 {
@@ -194,8 +196,8 @@ func (h txnHandover) addTo(got *failoverResult) {
 	}
 }
 
-// forgetAdoptions removes the ledger notes about the producer ids that Lockstep had obtained on the cluster that the clients have left.
-// After the switch, these notes only take up space.
+// forgetAdoptions removes outdated ledger notes after a switch. When a transactional producer moves, Lockstep obtains a new producer id for
+// it, and stores the id in such a note. Once the producer has left that cluster again, the note only takes up space.
 func (a *attempt) forgetAdoptions(ctx context.Context) {
 	if h := a.handover; len(h.adopted) > 0 {
 		if err := h.store.DeleteAdoptions(ctx, h.oldSnapshot, h.adopted); err != nil {

@@ -27,7 +27,8 @@ import (
 const (
 	ongoing      = "Ongoing"
 	offsetsTopic = "__consumer_offsets"
-	// markerWait is how long to wait for the markers of an ended transaction, on a cluster that can't list such transactions.
+	// markerWait is how long to wait for a partition's last stable offset to advance, before a transaction there counts as open. The
+	// transaction may have ended already, with its markers still to be written. Some clusters can't list the transactions in that state.
 	markerWait = 500 * time.Millisecond
 )
 
@@ -41,7 +42,8 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, limit+switchover.RequestTimeout)
 	defer cancel()
-	// Producers that want to begin a transaction are waiting. So the pause between two polls is about a tenth of the time waited so far.
+	// Every delay in noticing that the transactions have ended keeps producers waiting. So the loop polls quickly at first, and then sleeps
+	// for about a tenth of the time waited so far.
 	for ; ; backoff.Sleep(ctx, min(max(time.Since(began)/10, switchover.QuickPause), switchover.RetryPause/2)) {
 		overdue := time.Since(began) > limit
 		listed, _, err := describeTransactions(ctx, from, ongoing)
@@ -66,9 +68,9 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 	}
 }
 
-// openTransactions returns descriptions of the open transactions that a switch would break. It first searches listed, the coordinators'
-// list of transactions. If that list has no such transaction, or if the parameter all is true, it also reads the partitions' last stable
-// offsets. These offsets reveal open transactions that no coordinator lists.
+// openTransactions describes the open transactions that a switch would break. It first looks among the transactions that the coordinators
+// have listed. It then reads the partitions' last stable offsets, which reveal open transactions that no coordinator lists. If the first
+// step has found a transaction, the second is skipped, unless `all` is true.
 func (a *attempt) openTransactions(
 	ctx context.Context,
 	listed kadm.DescribedTransactions,
@@ -101,8 +103,9 @@ func (a *attempt) openTransactions(
 			unstable[k] = e
 		}
 	}
-	// The last stable offset and the high watermark are read in separate requests. So only a later reading proves that the last stable
-	// offset stays behind.
+	// A last stable offset below the high watermark suggests an open transaction. But the two offsets come from separate requests, and a
+	// write between the requests has the same effect. So read the last stable offset again, and see whether it reaches the earlier high
+	// watermark.
 	for now, since := first, time.Now(); err == nil; now, err = reading.Refresh(ctx, now, slices.Collect(maps.Keys(unstable))) {
 		maps.DeleteFunc(unstable, func(k partkey.Key, was *ends.End) bool {
 			return named[k] || now.Of[k] == nil || now.Of[k].Stable >= was.High

@@ -90,8 +90,8 @@ func (a *attempt) readSequences(ctx context.Context, final *endsReader) (map[txn
 	return out, err
 }
 
-// describeProducers sends DescribeProducers for each partition in the reading of, if wanted returns true for the partition. It retries
-// while leaders are being elected.
+// describeProducers sends DescribeProducers for those partitions of the given snapshot that the filter function selects. It retries while
+// leaders are being elected.
 func describeProducers(
 	ctx context.Context,
 	cl *kgo.Client,

@@ -58,8 +58,8 @@ func (s *switchLeader) report(mirror string) (*switchover.Report, error) {
 	}
 	r.State = st.State()
 	r.Direction = s.Direction()
-	// After a move to the destination, the report lists the clients that the destination refuses, and counts the logins that have not
-	// happened there yet.
+	// After a move to the destination, the report shows how the moved clients' logins fare there. It lists the clients that were refused,
+	// and counts the expected logins that are still missing.
 	movedToDestination := r.Outcome == switchover.Switched && !r.Back
 	if m := s.Mirrors()[mirror]; movedToDestination && m != nil && m.LoginResults != nil {
 		r.RefusedClients, r.AwaitedLogins = m.LoginResults(r.At)
@@ -70,11 +70,11 @@ func (s *switchLeader) report(mirror string) (*switchover.Report, error) {
 	return &r, nil
 }
 
-// failoversPending reports whether partitions are still being failed over after the switch has moved the clients. The report must not say
+// failoversPending reports whether partitions are still being failed over after a switch has moved the clients. The report must not say
 // "switched" during that time.
 //
-// The instance that runs the switch waits for those partitions itself. failoversPending is needed if a different instance runs the switch,
-// or if that instance has died. Like the running instance, failoversPending stops waiting after failoverWait: it then returns false.
+// The instance that runs the switch waits for these partitions itself. Every other instance uses failoversPending instead, as does an
+// instance that has restarted. So that the wait is bounded, the result becomes false after failoverWait.
 func (s *switchLeader) failoversPending(mirror string, st ledger.Switch) bool {
 	since := st.At
 	if me := s.View.Instance(s.ID); me != nil && me.Started.After(since) {
@@ -85,21 +85,23 @@ func (s *switchLeader) failoversPending(mirror string, st ledger.Switch) bool {
 			return true // The partition has yet to fail over.
 		}
 
-		// Mirroring overrides some topic configs, and the source's values may not be restored yet. Checking one partition of each topic is
-		// enough.
+		// A failover is not finished until Lockstep has removed the config overrides that it uses while mirroring. Configs belong to the
+		// whole topic, so only partition 0 is checked.
 		return p.Partition == 0 && confignote.Restoring(s.View, p.Topic)
 	})
 }
 
-// lastReport returns the report that is stored in the ledger, or an empty report. The result's Commands has only the commands that appear
-// in the text from [otherCluster.afterSwitchText].
+// lastReport returns the report that is stored in the ledger, or an empty report. A stored report omits the field Commands, which lists the
+// `lockstep` commands that the report's texts mention. lastReport restores that list only for the field Monitoring, the text about what
+// happens after the switch.
 func (s *switchLeader) lastReport(mirror string) switchover.Report {
 	r, _ := reportNote.Value(s.View, mirror) // without the stored report, the outcome is taken from the switch's state
 	fitting := problem.Commands{
 		s.checkCommand(mirror, sites.First), s.checkCommand(mirror, sites.Second), problem.Run("status"), problem.Run("late list"),
 		problem.Run("lift"), problem.Run("failback --all"), problem.Run("diverged export --all --output diverged.jsonl"),
 	}
-	// Searching this text for commands is safe, because it contains no name that a client has chosen.
+	// r.Monitoring contains no name that a client has chosen, such as a group's name. So anything in it that looks like a command was
+	// really suggested by Lockstep.
 	r.Commands = fitting.In(r.Monitoring)
 	return r
 }

@@ -14,8 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// The report of a failover gives the time from which records may be missing, and operators restore their jobs from before that time. So
-// each text in this file either contains a time, or says what to use instead.
+// This file builds the sentences that say what a failover may have lost. Operators need to know from which time on records may be missing,
+// so that they can restart their applications from an earlier point. So each sentence either gives that time, or says how to find a
+// substitute for it.
 
 const (
 	unknownLoss = "It is not known how much is missing."
@@ -23,8 +24,9 @@ const (
 	sinceClientsLeft = unknownLoss + " Go by the time at which the clients last left the destination."
 )
 
-// lossText describes what may be missing after a failover from a lost source. listed is a time at which all the source's topics were known,
-// or zero. If listed is set, the text never calls the copy complete up to a later time.
+// lossText describes what may be missing after a failover from a lost source. The second parameter is a time at which Lockstep knew all of
+// the source's topics, or zero. A topic that was created later may be missing entirely. So the text treats all records after that time as
+// possibly missing.
 func lossText(parts []*ledger.Partition, listed time.Time) (text string) {
 	var caughtUpAt []time.Time
 	var neverCaughtUp []*ledger.Partition
@@ -58,8 +60,9 @@ func lossText(parts []*ledger.Partition, listed time.Time) (text string) {
 	return text
 }
 
-// lastRecordsText returns the text for partitions that were never seen to have caught up with the source. The text refers to the timestamps
-// of their last records. Those are only an approximation, because producers choose the timestamps.
+// lastRecordsText returns the report's sentences about partitions that were never seen to have caught up with the source. For them, it is
+// unknown from which time on records are missing. The sentences suggest the timestamp of the last copied record instead. That is only
+// approximate, because producers choose the timestamps.
 func lastRecordsText(parts []*ledger.Partition) string {
 	var names []string
 	oldest := parts[0].Record.Left.Timestamp
@@ -118,8 +121,8 @@ func (a *switchFailover) lossSummary(parts []*ledger.Partition) string {
 	return a.withZeroLossText(lossText(others, a.topicsKnownAt()))
 }
 
-// topicsKnownAt returns a time at which all topics of the source were known. Each topic that existed then has either failed over, or is
-// listed by [switchFailover.uncopiedText].
+// topicsKnownAt returns the latest time at which Lockstep is known to have had a full list of the source's topics, or zero. Each topic that
+// existed then has either failed over, or is named by [switchFailover.uncopiedText].
 func (a *switchFailover) topicsKnownAt() time.Time {
 	if a.coverage == nil {
 		return time.Time{}
@@ -127,8 +130,9 @@ func (a *switchFailover) topicsKnownAt() time.Time {
 	return cmp.Or(a.coverage.Until(), a.coverage.Listed)
 }
 
-// uncopiedText returns sentences about the source's topics in which records of any age may be missing. Each sentence begins with a space.
-// failedOver holds the partitions that have failed over.
+// uncopiedText returns the report's warning about topics of a lost source that were not copied or could not fail over. The destination may
+// lack even the oldest records of such a topic. Each sentence of the result begins with a space. failedOver holds the partitions that have
+// failed over.
 func (a *switchFailover) uncopiedText(failedOver []*ledger.Partition) (text string) {
 	var lacking verdict.Coverage
 	switch c := a.coverage; {
@@ -158,7 +162,8 @@ func (a *switchFailover) uncopiedText(failedOver []*ledger.Partition) (text stri
 	return " Records of any age may be missing in what was not copied or could not fail over: " + lacking.Topics() + "." + text
 }
 
-// withZeroLossText joins the text about the topics that zero_loss protects with text, which describes the topics that may lack records.
+// withZeroLossText builds the report's description of a loss from two parts. The first part is a.zeroLossText, and covers the topics that
+// zero_loss protects. The second part is the parameter, and covers the topics that may lack records.
 func (a *failoverResult) withZeroLossText(text string) string {
 	if a.zeroLoss == nil || len(a.zeroLoss.Whole) == 0 {
 		return strings.TrimSpace(a.zeroLossText + " " + text)

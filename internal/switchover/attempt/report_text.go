@@ -19,8 +19,9 @@ import (
 
 const noTopic = "It has no topic of its own."
 
-// result returns what the failover has found so far. If a step has failed, result omits the findings from comparing the source with its
-// copy. The findings' texts assume that the clients have moved, and the step's error already describes the most serious finding.
+// result returns what the failover has found so far. The parameter is the error of a failed step, or nil. After an error, result omits the
+// findings from comparing the source with its copy. Their wording would wrongly say that the clients have moved, and the error already
+// describes the most serious finding.
 func (a *switchFailover) result(failed error) failoverResult {
 	got := a.failoverResult
 	got.Instance = a.s.ID
@@ -107,8 +108,9 @@ func (a *switchFailover) groupsAndTxnsText(parts []*ledger.Partition) (text stri
 	return text
 }
 
-// stalledError returns the error for a partition that a switch has waited for in vain. It must be called before the switch is given up.
-// Until then the backlog doesn't grow, because the fronts forward no writes. Afterwards the mirror starts again.
+// stalledError returns the error for a partition that a switch has waited for in vain. The error includes the partition's state and the
+// mirror's backlog. So stalledError must be called before the switch is given up, because clients then write again and mirroring resumes,
+// which changes both.
 func (s *switchLeader) stalledError(mirror string, k partkey.Key, what string) error {
 	progress := s.Progress(mirror)
 	if behind, t := progress.Obstacle(k.String()); t != nil && t.Cause != "" {
@@ -131,11 +133,12 @@ func (s *switchLeader) stalledError(mirror string, k partkey.Key, what string) e
 	return problem.Errorf("%v %s; %s shows its state", k, what, problem.Run("describe --topic", k.Topic))
 }
 
-// backlogHint returns what the check before the switch reported about a backlog, if the switch has then failed to copy that backlog in
-// time. It covers two causes that the switch's own error can't show:
+// backlogHint returns a hint for a switch that has failed to copy a backlog in time. The hint repeats what the gates reported about that
+// backlog before the switch. It covers two causes that the switch's own error can't show:
 //
 //   - The mirror was limited by max_bytes_per_second. A switch suspends this limit, so the limit is no longer visible.
-//   - In a switch back, a second Lockstep in front of the source does the copying, and its response arrives too late.
+//   - In a switch back, a separate Lockstep installation at the source does the copying. The switch times out before that installation can
+//     report the cause.
 func (a *attempt) backlogHint() (text string) {
 	a.updateReport(func(r *switchover.Report) {
 		if r.CurrentStep != "catch up" || r.Check == nil {
@@ -148,7 +151,8 @@ func (a *attempt) backlogHint() (text string) {
 			case g.Limited:
 				return true // max_bytes_per_second had slowed the mirror down.
 			}
-			return r.Back && g.Level != switchover.OK // On a switch back, the second Lockstep has warned of its backlog.
+			// In a switch back, a separate installation at the source does the copying, and this gate is its warning of a backlog.
+			return r.Back && g.Level != switchover.OK
 		})
 		if i >= 0 {
 			text = ". Before the switch, " + r.Check.Gates[i].Text

@@ -20,18 +20,20 @@ type Service struct {
 	Fronts *front.Service
 	// leaders holds, for each cluster, the switchLeader that runs the switches to that cluster. If only one cluster has a ledger, both
 	// elements are the same.
-	leaders    [2]*switchLeader
-	peerRoutes admin.Routes // the routes that a second Lockstep in front of the other cluster may call
+	leaders [2]*switchLeader
+	// peerRoutes are the admin API's endpoints through which a separate Lockstep installation sends the states of its switches.
+	peerRoutes admin.Routes
 }
 
-// switchLeader is the part of an instance that handles switches for one cluster's ledger. It checks and runs the switches that this ledger
-// decides. When the other cluster's ledger decides a switch, the switchLeader copies that switch's states and does its own cluster's share
-// of the work.
+// switchLeader is the part of an instance that handles switches for one cluster's ledger. Each switch stores its states in one ledger
+// first, and the switchLeader of that ledger checks and runs the switch. The other cluster's switchLeader assists: it stores copies of the
+// states, and does its own cluster's share of the work.
 type switchLeader struct {
 	*routing.Service
 	leaders *[2]*switchLeader
 	fronts  *front.Service
-	// otherCluster returns the cluster whose ledger doesn't decide the switch. If the argument is nil, the result is never a [peer].
+	// otherCluster returns the object through which a switch of the given mirror reaches the other cluster. The mirror may be nil, but the
+	// result then can't send requests to a separate installation ([peer]).
 	otherCluster func(*switchover.Mirror) otherCluster
 	attempts     chan *attempt // attempts passes new attempts to the method lead, which runs each in a goroutine.
 	// counter uses this cluster's ledger to count the records that the instances have forwarded for clients. It is nil if the records are
@@ -41,10 +43,11 @@ type switchLeader struct {
 	mu             sync.Mutex
 	newestAttempts map[string]*attempt // the newest attempt that this instance has begun, by mirror
 	checks         map[string]cachedCheck
-	bypassWatches  map[string]*bypassWatch   // by mirror
-	unlisted       map[string]unlistedTopics // by the mirror's name; a mirror's waves share its entry
-	// peerFailover is the newest switchFailover that this instance has run at the request of a second Lockstep. It is kept until that
-	// Lockstep has decided the switch.
+	bypassWatches  map[string]*bypassWatch // by mirror
+	// unlisted caches, by mirror, the source's topics that Lockstep's user may not describe. A mirror's waves share its entry.
+	unlisted map[string]unlistedTopics
+	// peerFailover holds the data of the newest failover that this instance has run for a switch on the other cluster's ledger. The data is
+	// kept until that switch has ended and requests the failover's final result.
 	peerFailover atomic.Pointer[switchFailover]
 	// peerPreFence holds the log ends that were read before the state FENCED, for the next peerFailover.
 	peerPreFence atomic.Pointer[preFenceEnds]
@@ -53,14 +56,18 @@ type switchLeader struct {
 // request is an operator's request for a switch or for a check, after the admin API's flags have been validated and translated.
 type request struct {
 	switchover.Move
-	allClients      bool        // the request specifies no mirror, so it applies to all clients
-	triggeredByWave bool        // the switch of another wave, with --lost, has made this request
-	periodic        bool        // the request is a periodic check; see [switchover.Clusters]
-	claim           sharedClaim // set only for a switch with --lost in an installation with two sites
+	allClients      bool // the request specifies no mirror, so it applies to all clients
+	triggeredByWave bool // the switch of another wave, with --lost, has made this request
+	periodic        bool // the request is a periodic check; see [switchover.Clusters]
+	// claim holds the values that a mirror and all its waves share in a switch with --lost. It is set only with two sites.
+	claim sharedClaim
 }
 
-// New returns a Service, which does nothing until Run is called. New is the only place that chooses between the kinds of installation: two
-// sites, a second Lockstep in front of the source, or a read-only source.
+// New returns a Service, which does nothing until Run is called. New is the only place that distinguishes the three kinds of installation:
+//
+//   - With two sites, every instance serves the ledgers of both clusters.
+//   - With a peer, a separate Lockstep installation serves the source's ledger.
+//   - With a read-only source, only the destination has a ledger.
 func New(halves [2]*routing.Service, o front.Options) *Service {
 	s := &Service{ClusterPair: halves[sites.Second].ClusterPair}
 	lead := func(h *routing.Service) *switchLeader {
@@ -100,8 +107,9 @@ func New(halves [2]*routing.Service, o front.Options) *Service {
 	return s
 }
 
-// frontsLeader returns the switchLeader whose ledger the fronts follow while s runs a planned switch. That is the switchLeader that runs
-// the switches in the opposite direction.
+// frontsLeader returns the switchLeader for the ledger that the fronts obey while s runs a planned switch. Fronts obey the ledger of the
+// cluster that their clients use. So with two sites, the result belongs to the cluster that the clients leave. With a single ledger, the
+// result is s.
 func (s *switchLeader) frontsLeader() *switchLeader { return s.leaders[s.Cluster.Other()] }
 
 // Run runs all background work for switches until ctx ends. It may be called before the ledgers are ready.

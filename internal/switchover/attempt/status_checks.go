@@ -37,8 +37,8 @@ func (s *switchLeader) checkPeriodically(ctx context.Context, mirror string) {
 	})
 }
 
-// periodicRequest returns the request for the periodic check that the status shows. The request is for a switch to the cluster that the
-// clients are not using, if s runs such switches. Otherwise it is for a switch to the cluster of s.
+// periodicRequest describes the switch whose gates are checked periodically for the status. Normally that is a switch to the cluster that
+// the clients are not using. But with two sites, s runs only the switches to its own cluster, so the request always names that cluster.
 func (s *switchLeader) periodicRequest(mirror string, st ledger.Switch) request {
 	r := request{periodic: true, Move: switchover.Move{Mirror: mirror, To: s.Cluster, MaxPause: switchover.DefaultMaxPause}}
 	if s.leaders[s.clusterWithoutClients(st)] == s {
@@ -47,8 +47,8 @@ func (s *switchLeader) periodicRequest(mirror string, st ledger.Switch) request 
 	return r
 }
 
-// Checks returns the newest cached check of each mirror that has a front, for the direction in which a switch is possible. It uses the
-// ledger of the given cluster. Checks sends no request to a cluster.
+// Checks returns, for each mirror that has a front, whether a switch would work now. The results are cached from the last time that the
+// gates were checked, so Checks sends no request to a cluster. The parameter selects whose ledger is used.
 func (s *Service) Checks(cluster sites.Cluster) []switchover.Check {
 	l := s.leaders[cluster]
 	driven := s.Fronts.Driven()
@@ -93,7 +93,8 @@ func (s *switchLeader) lastCheck(mirror string) (_ switchover.Check, known bool)
 	}, false
 }
 
-// Describe sends nothing, because the metrics exist only for mirrors with a front.
+// Describe implements [prometheus.Collector]. It announces no metrics, which makes the collector unchecked. The metrics aren't known in
+// advance, because they exist only for mirrors with a front.
 func (s *Service) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements [prometheus.Collector].
@@ -121,9 +122,11 @@ func (s *Service) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// withSharedSource returns the mirror or wave m, adapted for a check that no switch follows. The result shares its measurement of progress
-// with all waves. It also uses the whole mirror's Kafka client for the source. So a wave's own client has connections only around the time
-// of the wave's switch. While the whole mirror is being switched, its client is not shared.
+// withSharedSource makes it cheaper to check the gates of many waves. It returns a copy of the mirror or wave m, which must be used only
+// for checks and not for a switch.
+//
+// All such copies share one measurement of the mirror's backlog. They also use the whole mirror's Kafka client for the source, so a wave's
+// own client needs connections only for the wave's switch. While the whole mirror is being switched, each wave uses its own client.
 func (s *switchLeader) withSharedSource(m *switchover.Mirror) (*switchover.Mirror, error) {
 	if len(m.Waves.Waves()) == 0 {
 		return m, nil
@@ -141,14 +144,16 @@ func (s *switchLeader) withSharedSource(m *switchover.Mirror) (*switchover.Mirro
 	return &shared, nil
 }
 
-// A check sends a few dozen requests to the clusters. So with more than ten waves, each wave is checked less often. The interval is at most
-// checkEveryAtMost, which is short enough for the status to keep showing the result.
+// Each wave's gates are checked periodically, which takes a few dozen requests to the clusters. So with more than ten waves, the interval
+// grows with their number. It never exceeds checkEveryAtMost, because the status stops showing a result that is too old.
 const (
 	checkEveryPerWave = checkEvery / 10
 	checkEveryAtMost  = 40 * time.Second
 )
 
-// checkPause limits the pause before a periodic check. The checks of waves begin at whole seconds, so that they can share a measurement.
+// checkPause returns how long to sleep before the gates are checked again. It caps the given duration at the regular interval, which grows
+// with the number of waves. With waves, the sleep ends at a whole second, so that their checks coincide and can share one measurement of
+// the backlog.
 func (s *switchLeader) checkPause(mirror string, pause time.Duration) time.Duration {
 	n := len(s.Selection(mirror).Waves())
 	pause = min(pause, max(checkEvery, time.Duration(n)*checkEveryPerWave))

@@ -20,11 +20,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// prepareFailback runs before the clients leave a mirror's destination. It stores failover commands with the switch's sequence number for
-// the failed-over partitions. Because of that number, the partitions fail back after the switch.
+// prepareFailback runs before the clients leave a mirror's destination, and arranges for its partitions to fail back after the switch.
+// Lockstep automatically fails back only partitions whose failover command carries a recent switch's sequence number. So prepareFailback
+// stores the failover commands again, with this switch's number.
 //
-// That failback truncates the records that the source lacks. So prepareFailback fails if clients have written to a topic that the source
-// has not taken over. The parameter taken lists the topics that the source has taken over.
+// The failback will truncate the records that the source lacks. The last parameter lists the topics that the source has copied completely.
+// If clients have written to any other topic, prepareFailback fails.
 func (s *switchLeader) prepareFailback(ctx context.Context, m *switchover.Mirror, switchSeq int64, taken []string) error {
 	safe := map[string]bool{}
 	for _, topic := range taken {
@@ -86,9 +87,8 @@ func (s *switchLeader) readLocalWrites(ctx context.Context, m *switchover.Mirror
 	return l, nil
 }
 
-// hasClientWrites reports whether a log may contain records that clients have written, and that the source therefore lacks. end is the log
-// end offset at the broker. Clients write to the range of the log that a failover opens (a native span). r.Left has the offset at which the
-// copy ended at that failover.
+// hasClientWrites reports whether clients may have written to a partition since its failover. The source lacks such records. The function
+// checks whether the log has grown beyond r.Left.Offset, where the copy ended at the failover. end is the log end offset at the broker.
 func hasClientWrites(r *ledger.PartitionState, end int64) bool {
 	if open := r.Log.Open(); open == nil || open.Kind != epoch.Native {
 		return false
@@ -107,7 +107,9 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 		if len(l.written) > 0 && !a.req.DiscardLocal {
 			return fmt.Errorf("topic %s has been written here meanwhile", switchover.FirstFew(l.written))
 		}
-		if len(l.unmirrored) > 0 { // the gates have not seen topics that were written after the check
+		if len(l.unmirrored) > 0 {
+			// Some topics exist only on the destination. The gates refuse a switch back for such topics, but clients may have written these
+			// after the gates ran.
 			err := got.failUnlessForced(a.req.Force,
 				problem.Say("the records of topic %s exist only here", switchover.FirstFew(l.unmirrored)))
 			if err != nil {
@@ -137,7 +139,8 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 			return nil
 		}
 		mirrored := func(topic string) bool { return a.m.Topic(topic) && a.s.View.HasTopic(topic) }
-		// A failure to remove the members matters only if it prevents an offset commit.
+		// The source's groups may still list consumers that have moved away, and these would block the offset commits below. So remove
+		// them. A failure matters only if a commit then fails.
 		_, removeErr := groupmove.RemoveReaders(ctx, a.m.Source, a.m.Group, mirrored)
 		shared := func(topic string) bool { return mirrored(topic) && !slices.Contains(l.written, topic) }
 		carried, err := groupmove.CopyBack(ctx, groupmove.Failback{
@@ -155,9 +158,11 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 	return got, err
 }
 
-// markAsCopied handles group offsets that a switch back has copied to the source. It stores in the ledger that the destination's offsets
-// are now copies of the source's offsets. Otherwise they would be treated as offsets that clients have committed on the destination. They
-// would then remain even if the group is deleted on the source before the offsets are next copied.
+// markAsCopied runs after a switch back has copied group offsets from the destination to the source. Both clusters now have the same
+// offsets, and the source's are the ones in use. So markAsCopied labels the destination's offsets in the ledger as mirrored.
+//
+// Without the label, they would count as offsets that clients have committed on the destination. If the group were deleted on the source
+// before the mirror next copies it, these offsets would never be removed.
 func (s *switchLeader) markAsCopied(ctx context.Context, carried groupmove.Offsets) error {
 	groups := map[partkey.Key][]string{}
 	for name, offsets := range carried {
@@ -200,16 +205,16 @@ func (s *switchLeader) offsetsAtFailover() func(group, topic string, partition i
 func neededRaise(view *ledger.View, here, there ends.Snapshot) (by int32) {
 	for k, e := range here.Of {
 		if p := view.Partition(k.Topic, k.Partition); p != nil && p.Record != nil && there.Of[k] != nil {
-			// The headroom allows for leader elections between this reading and the clients' move.
+			// The headroom allows for leader elections that happen after the epochs were queried, and before the clients move.
 			by = max(by, p.Record.Log.Shown(e.Epoch)+epoch.FenceHeadroom-there.Of[k].Epoch)
 		}
 	}
 	return by
 }
 
-// checkSourceWritable fails if a second Lockstep in front of the source mirrors into the mirror's topics. It also fails if that Lockstep
-// has mirrored into them earlier, and the returning clients would bypass it. In both cases, records that clients wrote to the source would
-// be refused or hidden.
+// checkSourceWritable checks that clients could write to the source after a switch back. The danger comes from a separate Lockstep
+// installation that mirrors into the source. If it is still mirroring into the clients' topics, their writes would be refused or hidden. If
+// it has done so earlier, the clients must connect through that installation, and checkSourceWritable fails if they would bypass it.
 func (s *switchLeader) checkSourceWritable(ctx context.Context, m *switchover.Mirror) error {
 	switch name, err := ledger.Locate(ctx, m.Source); {
 	case err != nil:

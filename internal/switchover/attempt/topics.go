@@ -37,7 +37,8 @@ func (a *switchFailover) syncTopicChanges(ctx context.Context) error {
 	there := selectedTopics(a.finalEnds.Topics, a.m)
 	names := a.s.View.Topics()
 	if a.destTopics != nil && (a.st.Leader != "" || a.st.Peer) {
-		// the clients may have deleted a topic before the mirror back to this cluster had registered it
+		// Include the destination's topics that are not in the ledger yet. Clients may have deleted such a topic on the source before this
+		// mirror had discovered it.
 		for name := range selectedTopics(a.destTopics, a.m) {
 			names[name] = true
 		}
@@ -82,11 +83,11 @@ func lacksPartitions(c deletenote.Copy, t kadm.TopicDetail) bool {
 	return !c.Begun || int(c.Records) < len(t.Partitions)
 }
 
-// findMirroredBack finds the topics on the source that are copies of this cluster's own topics. The clients will find the originals on this
-// cluster.
+// findMirroredBack finds the source's topics that are only copies, mirrored from originals on the destination. A switch need not copy these
+// topics, because the clients will find the originals.
 //
-// A Lockstep in front of the source shows such a copy under the original's topic id. But it does the same for a copy that has failed over
-// and now has the clients' records. So only the source's ledger can distinguish the two cases.
+// Lockstep shows such a copy under its original's topic id. But equal ids are no proof, because the copy keeps the id after a failover,
+// when clients may have written to it. So findMirroredBack also checks in the source's ledger that the topic is still being mirrored.
 func (a *switchFailover) findMirroredBack(ctx context.Context, all *ask.Snapshot) (map[string]bool, error) {
 	there := selectedTopics(all, a.m)
 	maps.DeleteFunc(there, func(topic string, _ kadm.TopicDetail) bool { return a.s.View.HasTopic(topic) || a.moving[topic] != nil })
@@ -121,8 +122,9 @@ func (s *switchLeader) topicsDeletedOnSource(mirror string) (again map[string]bo
 	return again
 }
 
-// undoneGates warns of clients' topic changes on the destination that a switch back to the source may undo. peer is true if a second
-// Lockstep runs in front of the source. That Lockstep's own gates cover the topics that it has mirrored.
+// undoneGates warns of changes that a switch back to the source may undo: topics that clients have created, deleted or enlarged on the
+// destination. peer is true if a separate Lockstep installation mirrors the destination back into the source. That installation has its own
+// gates for the topics that it mirrors.
 func (s *switchLeader) undoneGates(ctx context.Context, m *switchover.Mirror, peer bool) (gates []switchover.Gate) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
@@ -151,8 +153,8 @@ func (s *switchLeader) undoneGates(ctx context.Context, m *switchover.Mirror, pe
 		}
 	}
 	for name := range there {
-		// If the ledger has the topic but the destination's brokers don't, the topic was deleted and the mirror has yet to notice. With a
-		// peer, the destination's topics were not listed, so a topic's absence from the list means nothing.
+		// If the ledger has the topic but the destination's brokers don't, the topic was deleted and the mirror has yet to notice. This
+		// test needs the destination's topic list, which was fetched above only if the parameter peer is false.
 		_, listed := here[name]
 		goneHere := !peer && !listed
 		if goneHere && s.View.HasTopic(name) && !slices.Contains(deleted, name) {

@@ -11,12 +11,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// Before clients have to wait, a switch reads the source's log ends. A topic is idle if each of its partitions was copied up to its log end
-// at that time, and no client has written to the topic since.
+// Before clients have to wait, a switch reads the source's log end offsets. A topic is idle if each of its partitions was copied up to its
+// log end at that time, and no client has written to the topic since.
 //
-// While clients wait, the switch omits an idle topic from every step. It only waits until the instances that mirror the topic report it as
-// completely copied. The topic goes through the steps after all if a report excludes one of its partitions, or if any of its ledger entries
-// changes.
+// While clients wait, the switch neither queries nor copies an idle topic. It only waits until the instances that mirror the topic confirm
+// that the copy is complete. The topic is treated like any other again if an instance can't confirm that for some partition, or if one of
+// the topic's ledger entries changes.
 
 // idleTopic is a snapshot of a topic that needs no work while a switch makes clients wait. The topic was completely copied before the wait
 // began, and no client has written to it since. The switch skips such a topic while clients wait, and fails it over after they have moved.
@@ -49,7 +49,8 @@ func (v *preFenceEnds) idleTopic(view *ledger.View, name string, starts ask.List
 func (v *preFenceEnds) isIdlePartition(p *ledger.Partition, end *ends.End, start logread.Offset) bool {
 	switch {
 	case !preparedFor(p, v.seq+1) || p.Record.Mirror != v.mirror:
-		// This switch has not stored a failover command in advance for the partition. v.seq+1 is the sequence number of the state FENCED.
+		// A failover can be postponed only if this switch has stored its command in the state ARMED, and this partition has no such
+		// command. v.seq+1 is the sequence number of the state FENCED, which those commands carry.
 		return false
 	case p.Log.Open() == nil || !mayFailOverLater(p, v.ends, v.destTopics):
 		return false // Copying has not begun, or the copy may be incomplete because of a transaction, an election or a new topic id.
@@ -92,8 +93,9 @@ func (a *switchFailover) markBusy(name string) {
 	delete(a.idle, name)
 }
 
-// firstUnreported returns a partition of an idle topic that the mirroring instance has not yet reported as completely copied, or nil. It
-// also calls markBusy for each topic that is no longer idle.
+// firstUnreported helps the switch to wait for its idle topics, which were fully copied before the clients had to wait. The instances must
+// confirm that each such copy is still complete. firstUnreported returns a partition whose confirmation is missing, or nil. It also removes
+// the topics that have changed from the idle set.
 func (a *switchFailover) firstUnreported() (first *ledger.Partition) {
 	reported := a.ownerReports.LedgerPartitions()
 	for name, t := range a.idle {
@@ -110,5 +112,6 @@ func (a *switchFailover) firstUnreported() (first *ledger.Partition) {
 	return first
 }
 
-// failsOverLater reports whether any partition fails over after the clients have moved.
+// failsOverLater reports whether the switch has postponed any partition's failover until the clients have moved, instead of doing it while
+// they wait.
 func (a *switchFailover) failsOverLater() bool { return len(a.complete)+len(a.idle) > 0 }

@@ -26,7 +26,8 @@ type trackedWrites struct {
 	Touched   ledger.Touched `json:"touched"`
 }
 
-// readTrackedWrites summarises the instances' acknowledgements of the state st in this cluster's ledger.
+// readTrackedWrites collects what the instances have reported in this cluster's ledger when they acknowledged the switch state st. The
+// result lists the instances, and in the state FENCED also the topics that their clients have written to.
 func (s *switchLeader) readTrackedWrites(mirror string, st ledger.Switch) *trackedWrites {
 	acks := s.awaitedAcks(mirror, false)
 	w := &trackedWrites{Instances: slices.Sorted(maps.Keys(acks))}
@@ -39,8 +40,8 @@ func (s *switchLeader) readTrackedWrites(mirror string, st ledger.Switch) *track
 	return w
 }
 
-// join adds o, the summary from the other cluster's ledger, to w. o is nil if it comes from a second Lockstep of an earlier release. Every
-// topic is then treated as written to.
+// join adds the instances and written topics in o, which come from the other cluster's ledger, to w. If that cluster's instances run an
+// earlier release, o is nil. Every topic is then treated as written to.
 func (w *trackedWrites) join(o *trackedWrites) {
 	if o == nil {
 		w.Touched.All = true
@@ -50,9 +51,9 @@ func (w *trackedWrites) join(o *trackedWrites) {
 	w.Touched.Join(o.Touched)
 }
 
-// touchedSince returns the topics that clients have written to between the states ARMED and FENCED. It returns nil if the list is
-// uncertain, so that every topic may have been written to. For example, an instance that has started or ended in between has not tracked
-// the writes all the time.
+// touchedSince returns the topics that clients have written to between the states ARMED and FENCED. If that list may be incomplete, it
+// returns nil, and the caller must assume writes to every topic. For example, the list may be incomplete if an instance has started or
+// ended between the two states.
 func (w *trackedWrites) touchedSince(armed trackedWrites) *ledger.Touched {
 	if armed.Touched.All || w.Touched.All || !slices.Equal(armed.Instances, w.Instances) {
 		return nil
@@ -65,15 +66,16 @@ func (w *trackedWrites) touchedSince(armed trackedWrites) *ledger.Touched {
 type preFenceEnds struct {
 	ends ends.Snapshot // the log ends of the cluster that the clients leave
 
-	// The following fields are needed only for the cluster that the clients move to.
+	// The following fields are set only by findIdleTopics, which runs for the cluster that the clients move to.
 	mirror     string
 	seq        int64         // the sequence number of the state ARMED
 	destTopics *ask.Snapshot // the destination's topics, or nil
 	idle       map[string]*idleTopic
 }
 
-// findIdleTopics builds a preFenceEnds from the source's log ends, which the parameter there holds. It adds the destination's topics and
-// the idle topics. It must be called after the failover commands have been stored in advance.
+// findIdleTopics finds the topics that are completely copied in the state ARMED, so that the switch can skip them if no client writes to
+// them. The last parameter has the source's log end offsets. The result holds these offsets, the idle topics, and the destination's
+// metadata. findIdleTopics must be called after prepareFailovers, because it checks for the commands that prepareFailovers stores.
 func (s *switchLeader) findIdleTopics(ctx context.Context, m *switchover.Mirror, st ledger.Switch, there ends.Snapshot) *preFenceEnds {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
@@ -90,8 +92,9 @@ func (s *switchLeader) findIdleTopics(ctx context.Context, m *switchover.Mirror,
 	return v
 }
 
-// destinationTopics lists the destination's topics, and returns nil if that fails. The switch then uses the topics in the ledger instead,
-// and fails all partitions over before it moves the clients.
+// destinationTopics returns the metadata of the destination's topics, or nil if the request fails. Without the metadata, the switch takes
+// the topics from the ledger, and can't verify that the partitions' leaders are unchanged. It then postpones no failover, and does them all
+// while the clients wait.
 func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Snapshot {
 	if p, err := ask.All(ctx, m.Destination); err == nil {
 		return p
@@ -99,8 +102,9 @@ func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Snapshot 
 	return nil
 }
 
-// refreshDestTopics is like destinationTopics, but refreshes only the topics of the partitions that the parameter written lists. The last
-// records of those partitions may have been copied to a leader that was elected after v was read (H31).
+// refreshDestTopics updates v.destTopics, the destination's metadata from the state ARMED, and returns it. It queries only the topics of
+// the given partitions, which may have received records since. Those records may have been copied to a newly elected leader (H31). The
+// result is nil if the request fails.
 func (v *preFenceEnds) refreshDestTopics(ctx context.Context, m *switchover.Mirror, written []partkey.Key) *ask.Snapshot {
 	names := map[string]bool{}
 	for _, k := range written {
@@ -114,8 +118,9 @@ func (v *preFenceEnds) refreshDestTopics(ctx context.Context, m *switchover.Mirr
 	return v.destTopics
 }
 
-// readPreFenceForPeer reads a preFenceEnds for a switch that a second Lockstep leads. If the reading fails, or if a different instance gets
-// the next request, all log ends are read in the state FENCED instead.
+// readPreFenceForPeer runs in the state ARMED, for a switch that the other cluster's ledger controls. It reads the source's log end offsets
+// and keeps them in memory, so that fewer must be read in the state FENCED. If it fails, or if a different instance handles the state
+// FENCED, all offsets are read in that state.
 func (s *switchLeader) readPreFenceForPeer(ctx context.Context, m *switchover.Mirror, st ledger.Switch, w skippedPartitions) {
 	reading, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
@@ -124,9 +129,9 @@ func (s *switchLeader) readPreFenceForPeer(ctx context.Context, m *switchover.Mi
 	}
 }
 
-// touchedTopics resolves the hashes of the topics that clients have written to. It returns the names of the topics that it finds in all or
-// in the ledger, and the hashes that it can't resolve. A hash may be that of a topic's name or id. For a mirrored topic, clients use the id
-// that the proxy shows.
+// touchedTopics finds the names of the topics that clients have written to. The instances report each such topic only as a hash of its name
+// or id. For a mirrored topic, that is the id that the proxy shows. touchedTopics searches the given metadata and the ledger, and returns
+// the unmatched hashes as its second result.
 func touchedTopics(touched []ledger.TopicHash, all *ask.Snapshot, view *ledger.View) (names map[string]bool, unlisted []ledger.TopicHash) {
 	names = map[string]bool{}
 	found := map[ledger.TopicHash]bool{}
@@ -143,7 +148,9 @@ func touchedTopics(touched []ledger.TopicHash, all *ask.Snapshot, view *ledger.V
 	for name, topic := range all.Topics {
 		match(name, ledger.ID(topic.ID))
 	}
-	if len(found) < len(touched) { // the instances also track writes through the fronts of other sources
+	if len(found) < len(touched) {
+		// The remaining hashes may belong to topics of other source clusters, because an instance reports the writes through all its
+		// fronts. The ledger has those topics.
 		for name := range view.Topics() {
 			match(name, ledger.ID{})
 		}

@@ -20,8 +20,8 @@ type unlistedTopics struct {
 	at         time.Time
 }
 
-// unlistedCacheTime is how long the periodic checks reuse the list of unlisted topics. Finding those topics is costly, because each broker
-// has to list all its partitions.
+// unlistedCacheTime is how long the periodic checks cache the names of the source's topics that Lockstep's user may not describe. Finding
+// those topics is costly, because each broker has to list all its partitions.
 const unlistedCacheTime = 2 * time.Minute
 
 func findUnlisted(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDetails, wanted func(topic string) bool) unlistedTopics {
@@ -31,8 +31,9 @@ func findUnlisted(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDe
 	return unlistedTopics{names: names, exhaustive: err == nil, at: time.Now()}
 }
 
-// unlistedForCheck finds the source's unlisted topics for the check before a switch. It omits the topics that the configuration doesn't
-// select, because brokers log each topic name for which they refuse a request. A mirror and its waves share the result.
+// unlistedForCheck finds the source's topics that Lockstep's user may not describe, for the check before a switch. The search requests each
+// suspected topic by name, and brokers log every name that they refuse. So unlistedForCheck considers only the topics that the
+// configuration selects. A mirror and its waves share the result.
 func (s *switchLeader) unlistedForCheck(ctx context.Context, m *switchover.Mirror, listed kadm.TopicDetails) unlistedTopics {
 	whole := m.Mirror
 	if len(m.Waves.Waves()) > 0 {
@@ -51,7 +52,8 @@ func (s *switchLeader) unlistedForCheck(ctx context.Context, m *switchover.Mirro
 	return found
 }
 
-// classifyUnlisted determines what a switch of the mirror m does with each unlisted topic in h.
+// classifyUnlisted determines what a switch of the mirror m does with each topic in h. These are the source's topics that Lockstep's user
+// may not describe.
 func (s *switchLeader) classifyUnlisted(m *switchover.Mirror, h unlistedTopics, listed kadm.TopicDetails) []completeness.Topic {
 	details := kadm.TopicDetails{}
 	for _, name := range h.names {

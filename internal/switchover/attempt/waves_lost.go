@@ -16,8 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// beginLostWaves begins the other attempts that a switch from a lost source needs, so that the whole mirror and all its waves move
-// together.
+// beginLostWaves extends a switch with --lost to the whole mirror and all its waves, because they must move together. It begins a separate
+// switch for each of them, except for the one that is already being switched.
 func (a *attempt) beginLostWaves(ctx context.Context) {
 	sel := a.m.Waves
 	if !a.req.Lost || a.req.triggeredByWave || len(sel.Waves()) == 0 {
@@ -70,7 +70,9 @@ func (a *attempt) withWaves(r switchover.Report) switchover.Report {
 			r.Why = "not every wave has failed over, so run the command again: " + w.Why
 			continue
 		}
-		if w.PauseMillis > 0 { // without a pause, the wave's clients were already on this cluster
+		if w.PauseMillis > 0 {
+			// PauseMillis is 0 if the wave's switch made no client wait. The wave's clients were then on this cluster already, and the
+			// report doesn't mention a move.
 			if r.ZeroLossText == "" { // this text covers all waves, so it is included only once
 				r.ZeroLoss = w.ZeroLoss
 				r.ZeroLossText = w.ZeroLossText
@@ -112,11 +114,11 @@ func (a *attempt) formerWaves() []string {
 	})
 }
 
-// awaitLostInputs waits up to limit for the other mirrors and waves of the same source that are failing over at the same time. This
-// mirror's consumers may read their topics.
+// awaitLostInputs waits until the other mirrors and waves of a lost source have failed over, but no longer than limit. The consumers that
+// this switch moves may read topics of those mirrors.
 //
-// Suppose that a consumer's position is beyond the end of such a copy. If the consumer fetched before the partition's failover, it would
-// reset its offset. After the failover, the consumer instead learns at which offset the log was truncated.
+// Such a consumer may have read records that were never copied, so that its position is beyond the copy's end. If it fetched before the
+// partition's failover, it would reset its offset. After the failover, it instead learns at which offset the log was truncated.
 func (s *switchLeader) awaitLostInputs(ctx context.Context, m *switchover.Mirror, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

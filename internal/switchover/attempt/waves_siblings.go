@@ -25,19 +25,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
-// siblingWaves is the part of a switch that handles topics of the source's other mirrors and waves, which the moving clients may read. It
-// waits until the copies of those topics have caught up, and copies the groups' offsets in them.
+// siblingWaves is the part of a switch that handles topics which the moving clients read, but which belong to other mirrors or waves. It
+// waits until the copies of these topics have caught up. It also copies the moving groups' offsets for these topics.
 //
-// In its methods, the source is always the cluster on which the clients began, whichever direction the switch has (see
-// [routing.Service.Forward]).
+// In its methods, "source" and "destination" keep their original meaning even in a switch back: the source is the cluster that the clients
+// used before any switch (see [routing.Service.Forward]).
 type siblingWaves struct {
 	s      *routing.Service
 	m      *switchover.Mirror
 	req    switchover.Move
-	leader *switchLeader  // the switchLeader that runs the attempt
-	raise  int32          // what the fronts add to the leader epochs while the clients are on the source
-	seats  *seating.Mover // may be nil
-	// slowErr explains why waiting for the other mirrors' topics has used most of the pause. It is nil if that has not happened.
+	leader *switchLeader // the switchLeader that runs the attempt
+	// raise is what the fronts add to the source's leader epochs, for clients that have seen higher epochs on the destination (W11).
+	raise int32
+	seats *seating.Mover // may be nil
+	// slowErr is set if the other mirrors' topics have used up most of the time that clients may wait (--max-pause). It says which copy is
+	// behind.
 	slowErr error
 }
 
@@ -54,7 +56,8 @@ func (a *attempt) announceGroups(ctx context.Context) error {
 	}
 	a.siblings = &siblingWaves{s: s, m: m, req: a.req.Move, leader: a.s, raise: a.st.Raise, seats: a.seats}
 	returns := a.req.To == sites.First
-	if a.req.Lost && returns { // the ledger notes would have to be stored on the lost cluster
+	if a.req.Lost && returns {
+		// The list of moving groups is stored in the original destination's ledger. In this switch back, that is the lost cluster.
 		return nil
 	}
 	var listed kadm.ListedGroups
@@ -74,8 +77,11 @@ func (a *attempt) announceGroups(ctx context.Context) error {
 	return err
 }
 
-// syncInputs runs in the state FENCED. It prepares the other mirrors' topics that the moving clients read, and copies the groups' offsets
-// in those topics. In the result, only the warnings and the amount to add to the leader epochs are set. The receiver may be nil.
+// syncInputs runs in the state FENCED, and handles the topics that the moving clients read from other mirrors. In a switch to the
+// destination, it waits until their copies have caught up. In a switch back, it computes how much the fronts must add to the source's
+// leader epochs. In both cases, it copies the groups' offsets for these topics.
+//
+// The result has only warnings and the amount to add. The receiver may be nil.
 func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err error) {
 	switch {
 	case a == nil:
@@ -84,9 +90,10 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 		a.leader.awaitLostInputs(ctx, a.m, switchover.RequestTimeout)
 		return got, nil
 	case a.leader.frontsLeader().Service != a.s:
-		// The fronts have acknowledged the state in one ledger, but have stored their latest reports in the other ledger.
+		// The fronts store what their clients read in the destination's ledger, but have acknowledged the state FENCED in the source's
+		// ledger. So this instance may not have read their latest entries yet.
 		if _, err := a.s.View.Sync(ctx, time.Now()); err != nil {
-			// Sync only waits until those reports have been read. Its result is not used to remove anything.
+			// Sync serves only to wait for those entries. Its first result is needed only to act on a missing entry, and is discarded.
 			return got, err
 		}
 	}
@@ -109,8 +116,9 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 		commit = func() error { return a.commitOnSource(ctx, c, snapshot) }
 		for topic := range c.Topology.Topics {
 			if c.Topology.Staying(a.m.Mirror, topic) {
-				// Include every topic whose clients stay where they are. The fronts only sample what clients read, so the moving clients
-				// may have read any such topic. A client must never see a leader epoch decrease.
+				// Assume that the moving clients have read every topic of the mirrors and waves that stay behind. The fronts only sample
+				// what clients read, and may have missed a topic. For a missed topic, the leader epochs would not be raised, and a client
+				// could see them decrease.
 				c.Read[topic] = false
 			}
 		}
@@ -120,7 +128,8 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 	}
 	snapshot.Seats = a.seats
 	if err == nil && a.m.Group != nil {
-		// Only mirrored groups are cleared, because the offsets of other groups may never have been on both clusters.
+		// Delete the offsets that only the clients' new cluster has, because they are outdated. This applies only to mirrored groups. Any
+		// other group's offsets were never copied, and so may rightly exist on one cluster alone.
 		err = snapshot.DeleteStale(ctx, from, to, a.m.Group)
 	}
 	for _, of := range snapshot.All() {
@@ -144,16 +153,15 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 	return got, nil
 }
 
-// stayingMirrorOf returns the other mirror or wave that a topic belongs to, if the clients of that mirror or wave are on the source.
-// Otherwise it returns "". c.Topology.Topics has the mirror or wave of each topic in the ledger.
+// stayingMirrorOf returns the mirror or wave that a topic belongs to, if its clients are on the source and this switch doesn't move them.
+// Otherwise it returns "".
 func (a *siblingWaves) stayingMirrorOf(c *routing.MoveScope, topic string) string {
 	of := c.Topology.Topics[topic]
 	sel := a.m.Waves
 	ownerUnknown := of == "" && sel != nil
 	if ownerUnknown && a.req.To == sites.Second && a.m.TopicOfAnyWave(topic) {
-		// The clients move to the destination (sites.Second). The mirror or one of its waves selects the topic, but the topic is not in the
-		// ledger yet. So take the topic's wave from the configuration. Otherwise the switch would not wait for the copy that the topic's
-		// consumers need.
+		// The topic is selected for mirroring, but is not in the ledger yet. So take its wave from the configuration. With the result "",
+		// the switch would ignore the topic, and move its consumers to the destination before the copy exists.
 		of = sel.OfTopic(topic)
 	}
 	if moved, sibling := c.Topology.Moved[of]; of == a.m.Mirror || moved || !sibling {
@@ -173,9 +181,11 @@ func (a *siblingWaves) hasCopy(k partkey.Key, source *ask.Snapshot) bool {
 	return p.Record.Begun() && isCopyOf(p.Record, source.Topic(k.Topic))
 }
 
-// awaitInputs waits until every instance can serve the moving consumers' positions in the topics of other mirrors. A position may lie in a
-// hole after the last record, so the mirror must first store its progress in the ledger (a checkpoint). While the switch's ledger note
-// lists a topic, the instances that mirror the topic store their checkpoints immediately.
+// awaitInputs waits until the destination has every record that the moving consumers have read from other mirrors' topics.
+//
+// A consumer's position may lie in a hole after the last record. Other instances accept such a position only after the mirror has stored
+// its progress in the ledger. So awaitInputs first lists the topics in a ledger note, which makes the mirror store that progress
+// immediately.
 func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.MoveScope, offsets groupmove.Offsets, got *failoverResult) error {
 	if err := a.s.StoreMoveSet(ctx, a.m.Mirror, c.MoveSet); err != nil {
 		return err
@@ -272,8 +282,9 @@ func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.MoveScope, of
 	return nil
 }
 
-// failedInputError returns an error if a partition in needs is FAILED. The check before a switch refuses the switch for such a partition.
-// So clients shouldn't wait for a partition that has failed after the check either.
+// failedInputError returns an error if the switch is waiting for the copy of a partition that is FAILED. `needs` has the awaited
+// partitions. The gates would have refused the switch for such a partition, so a later failure also ends the switch at once, instead of
+// keeping the clients waiting.
 func (a *siblingWaves) failedInputError(c *routing.MoveScope, needs map[partkey.Key]int64) error {
 	for _, k := range slices.SortedFunc(maps.Keys(needs), partkey.Compare) {
 		p := a.s.View.Partition(k.Topic, k.Partition)
@@ -285,11 +296,13 @@ func (a *siblingWaves) failedInputError(c *routing.MoveScope, needs map[partkey.
 	return nil
 }
 
-// lagError returns an error that explains why a copy has not reached its offset in needs. last holds the source's log ends.
+// lagError returns an error that explains why the copy of another mirror's partition has not caught up. `needs` has the offset that each
+// awaited partition must reach. `last` has the source's log end offsets.
 func (a *siblingWaves) lagError(c *routing.MoveScope, needs map[partkey.Key]int64, last ends.Snapshot) error {
 	k := slices.MinFunc(slices.Collect(maps.Keys(needs)), partkey.Compare)
 	if e := last.Of[k]; e != nil && e.Stable < needs[k] {
-		// Only committed records are copied, and this switch doesn't pause the producer of the open transaction.
+		// The consumers have read beyond the last stable offset, into a transaction that is still open. The mirror can copy those records
+		// only after the commit. The switch doesn't pause that transaction's producer, which belongs to another mirror.
 		return fmt.Errorf("the clients read %v of mirror %s uncommitted, and a transaction there did not end within that time: "+
 			"switch when it has ended, or with a longer --max-pause",
 			k, a.stayingMirrorOf(c, k.Topic))
@@ -297,9 +310,9 @@ func (a *siblingWaves) lagError(c *routing.MoveScope, needs map[partkey.Key]int6
 	return fmt.Errorf("the clients read %v of mirror %s, which has not caught up", k, a.stayingMirrorOf(c, k.Topic))
 }
 
-// raiseAboveInputs computes what the fronts must add to the source's leader epochs (W11). The returning clients have seen the destination's
-// epochs in other mirrors' topics. raiseAboveInputs also removes the groups' offsets in topics that the source has deleted and created
-// again.
+// raiseAboveInputs runs in a switch back to the source, for the topics that the clients read from other mirrors. On the destination, the
+// clients have seen higher leader epochs in these topics. So raiseAboveInputs computes how much the fronts must add to the source's epochs
+// (W11). It also drops the groups' offsets for topics that the source has deleted and created again.
 func (a *siblingWaves) raiseAboveInputs(ctx context.Context, c *routing.MoveScope, offsets groupmove.Offsets, got *failoverResult) error {
 	var epochs [2]ends.Snapshot
 	for i, cl := range []*kgo.Client{a.m.Destination, a.m.Source} {
@@ -322,10 +335,12 @@ func (a *siblingWaves) raiseAboveInputs(ctx context.Context, c *routing.MoveScop
 	return nil
 }
 
-// commitOnSource overwrites the groups' offsets on the source with their offsets on the destination. The fronts have refused these groups
-// on the source, so the source's offsets are out of date even if they are higher.
+// commitOnSource runs in a switch back. It overwrites the moving groups' offsets on the source with their offsets on the destination. Since
+// these groups left the source, the fronts have refused their requests there. So the source's offsets are out of date even if they are
+// higher.
 func (a *siblingWaves) commitOnSource(ctx context.Context, c *routing.MoveScope, snapshot groupmove.Snapshot) error {
-	// A failure to remove the members matters only if it prevents an offset commit.
+	// The source's groups may still list consumers that have moved away, and these would block the offset commit below. So remove them. A
+	// failure matters only if the commit then fails.
 	_, removeErr := groupmove.RemoveReaders(ctx, a.m.Source, func(group string) bool {
 		return c.Has(group) && !a.seats.Has(group)
 	}, func(string) bool { return true })

@@ -1,16 +1,18 @@
-// Package bypass looks for producers that bypass the fronts and write directly to a cluster's brokers. It compares the growth of each topic
-// with the number of records that the instances have passed on.
+// Package bypass looks for producers that bypass the fronts and write directly to a cluster's brokers. Each instance counts the records
+// that it passes on to the brokers. If a topic grows by more records than were counted, some producer has bypassed the fronts.
 //
-// The following order makes the counts an upper bound for the records that came through the fronts:
+// A measurement has four steps:
 //
-//  1. The instances count, and wait until the brokers have handled all counted records.
+//  1. The instances report their counts, and wait until the brokers have handled all counted records.
 //  2. The log ends are read. These log ends and the counts are the baseline.
 //  3. Later, the log ends are read again.
-//  4. The instances count again.
+//  4. The instances report their counts again.
 //
-// Retries and refused writes only raise the bound. Transaction markers and Lockstep's own records can make a topic exceed the bound. So the
-// new batches of such a topic are read before a producer is reported (records.go). counter.go gathers the counts, and gate.go builds the
-// gate.
+// If a record from a front is appended between steps 2 and 3, it was counted between steps 1 and 4. So the increase of the counts is an
+// upper bound for the growth that the fronts have caused. Retries and refused writes only raise the bound.
+//
+// Transaction markers and Lockstep's own records can make a topic exceed the bound. So the new batches of such a topic are read before a
+// producer is reported (records.go). counter.go gathers the counts, and gate.go builds the gate.
 package bypass
 
 import (
@@ -36,15 +38,15 @@ const (
 	minInterval = time.Second
 	// recheckInterval is the length of a second measurement, which shows whether a producer that bypassed the fronts is still writing.
 	recheckInterval = 2 * time.Second
-	// baselineLife is the age at which the log ends and counts from which growth is measured are read anew. Retried writes are counted more
-	// than once, so over a long time they could hide writes that bypass the fronts.
+	// baselineLife limits how long one measurement of the topics' growth runs before a new one begins. The fronts count a retried write
+	// more than once. Over a long time, this surplus could hide writes that bypass the fronts.
 	baselineLife = 30 * time.Second
 	// writerLife is how long the gate still warns of a producer that bypassed the fronts and has paused since.
 	writerLife = 5 * time.Minute
 )
 
 // Cluster is the input of the search for producers that bypass the fronts. It gives access to the cluster that the clients are about to
-// leave, and to the instances' record counts for that cluster.
+// leave. It also provides the number of produced records that each instance has passed on to that cluster.
 type Cluster struct {
 	Client *kgo.Client
 	// Wanted selects the partitions that only the fronts' clients should write to.
@@ -132,10 +134,13 @@ func (w *Detector) check(ctx context.Context, c Cluster) switchover.Gate {
 
 var errRestarts = errors.New("instances have started or ended meanwhile")
 
-// compare compares the topics' growth since the baseline with the counted records. It first waits until the baseline is minAge old.
+// compare looks for topics that have grown by more records than the fronts have passed on. It measures from w.baseline, an earlier snapshot
+// of the log ends and the fronts' record counts. It first waits until that snapshot is minAge old.
 func (w *Detector) compare(ctx context.Context, c Cluster, minAge time.Duration) (comparison, error) {
 	result, err := w.compareOnce(ctx, c, minAge)
-	if errors.Is(err, errRestarts) { // the first try has read new log ends and counts to compare with
+	if errors.Is(err, errRestarts) {
+		// An instance has started or ended, which spoils the measurement. The first try has already begun a new measurement, so try once
+		// more.
 		return w.compareOnce(ctx, c, minAge)
 	}
 	return result, err
@@ -211,8 +216,9 @@ func readLogEnds(ctx context.Context, c Cluster) (logEnds, error) {
 	return r, nil
 }
 
-// growthSince returns, by topic, the offset ranges that were appended since the snapshot was. all says whether every partition could be
-// compared. A partition that has had a leader election can't be compared, because it may have lost records and received them again.
+// growthSince returns, by topic, the offset ranges that were appended between an earlier snapshot and r. The second result says whether
+// every partition could be compared. A partition that has had a leader election can't be compared, because it may have lost records and
+// received them again.
 func (r logEnds) growthSince(was logEnds) (grown map[string][]offsetRange, all bool) {
 	grown = map[string][]offsetRange{}
 	all = true
@@ -230,8 +236,9 @@ func (r logEnds) growthSince(was logEnds) (grown map[string][]offsetRange, all b
 	return grown, all
 }
 
-// findWriters adds to c.writers the topics that have received more records from producers than the fronts have passed on. It examines only
-// the topics that have grown by more offsets than the instances counted between the counts before and after.
+// findWriters adds to c.writers the topics that have received more records from producers than the fronts have passed on. The arguments
+// before and after are the fronts' record counts at the start and the end of the measurement. A topic's batches are read only if the topic
+// has grown by more offsets than the difference of these counts.
 func (c *comparison) findWriters(
 	ctx context.Context,
 	cluster Cluster,
@@ -273,7 +280,7 @@ func length(ranges []offsetRange) (offsets int64) {
 	return offsets
 }
 
-// namesOf returns the hashes under which a topic can appear in the counts: the hash of its name, and the hashes of its ids.
+// namesOf returns the hashes of a topic's name and of its ids. The instances count the records that they pass on under these hashes.
 func namesOf(topic string, ids []ledger.ID) []ledger.TopicHash {
 	names := []ledger.TopicHash{ledger.HashTopic([]byte(topic))}
 	for _, id := range ids {

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// handledWait is how long an instance waits for the brokers to handle the records that it has counted.
+	// handledWait limits how long an instance waits for its clients' writes in flight. The instance waits for them before it reports how
+	// many records it has passed on to the brokers.
 	handledWait = time.Second
 	// responseWait is the time that the other instances get to report their counts. An instance of release 0.6 or older never responds.
 	responseWait = 3 * time.Second
@@ -37,7 +38,8 @@ func (c Counts) silent() (ids []string) {
 	return ids
 }
 
-// continues reports whether c and earlier come from the same processes, and no process has reset its counts in between.
+// continues reports whether two sets of record counts can be subtracted from each other. Both sets must come from the same processes, and
+// no process may have reset its counters in between.
 func (c Counts) continues(earlier Counts) bool {
 	return maps.EqualFunc(c, earlier, func(now, was *ledger.Passed) bool {
 		if now == nil || was == nil {
@@ -60,7 +62,8 @@ func (c Counts) sum(names []ledger.TopicHash) (sum ledger.RecordCount) {
 	return sum
 }
 
-// unsettled reports whether the brokers may have appended some counted records of a topic only after the count.
+// unsettled reports whether some writes to a topic may still have been in flight when an instance reported how many records it had passed
+// on. The reported number then includes records that the brokers may have appended later.
 func (c Counts) unsettled(names []ledger.TopicHash) bool {
 	for _, passed := range c {
 		if passed == nil {
@@ -74,9 +77,11 @@ func (c Counts) unsettled(names []ledger.TopicHash) bool {
 	return false
 }
 
-// Counter collects from all instances how many records they have passed on to a cluster, and reports this instance's numbers to the others.
-// Queries and responses go through one ledger. An instance counts only after it has read the query, so no clocks need to agree. Counter is
-// safe for concurrent use.
+// Counter collects from all instances how many records they have passed on to a cluster. The totals are used to detect producers that
+// bypass the fronts. Counter also reports this instance's numbers to the other instances, and is safe for concurrent use.
+//
+// One instance writes a query to the ledger, and the others write their numbers there in response. So the numbers are known to be newer
+// than the query, without comparing any clocks.
 type Counter struct {
 	part       *switchover.ClusterPart
 	countLocal func(context.Context, epoch.Side) (ledger.Passed, error)
@@ -90,8 +95,8 @@ func NewCounter(part *switchover.ClusterPart, own func(context.Context, epoch.Si
 	return &Counter{part: part, countLocal: own, last: ledger.QueryID{Process: rand.Text()}}
 }
 
-// Count queries the given instances for the records that they have passed on to a cluster. If this instance is the only one, Count writes
-// nothing to the ledger.
+// Count returns how many records each of the given instances has passed on to a cluster. It queries the other instances through the ledger.
+// If there are no other instances, it writes nothing to the ledger.
 func (c *Counter) Count(ctx context.Context, side epoch.Side, instances []string) Counts {
 	var own *ledger.Passed
 	var counting sync.WaitGroup
@@ -120,7 +125,8 @@ func (c *Counter) countOwn(ctx context.Context, side epoch.Side) *ledger.Passed 
 	return &passed
 }
 
-// countOthers queries the other instances, and stores in counts the responses that arrive in time.
+// countOthers queries the other instances for the numbers of records that they have passed on. Each response that arrives in time is stored
+// in the map counts.
 func (c *Counter) countOthers(ctx context.Context, side epoch.Side, counts Counts) {
 	ctx, cancel := context.WithTimeout(ctx, responseWait)
 	defer cancel()
@@ -151,7 +157,8 @@ func (c *Counter) sendQuery(ctx context.Context, side epoch.Side) (ledger.QueryI
 	return c.last, c.part.Writer.PutNotes(ctx, ledger.PassedQuery{Instance: c.part.ID, Query: c.last}.Note(side))
 }
 
-// Serve responds to the other instances' queries until ctx ends.
+// Serve reports how many records this instance has passed on to a cluster, whenever another instance requests that through the ledger. It
+// runs until ctx ends.
 func (c *Counter) Serve(ctx context.Context) {
 	var served [2]map[string]ledger.QueryID
 	for ctx.Err() == nil {

@@ -36,8 +36,9 @@ func unknownGate(err error) switchover.Gate {
 	return switchover.NotKnown(GateName, unknownWriters, err, checkAgain)
 }
 
-// gateOf builds the gate from a comparison. The gate refuses the switch only for the topics in active, where a producer is still bypassing
-// the fronts. It warns of the other topics in found, where such a producer was found recently.
+// gateOf turns the result of the search for producers that bypass the fronts into a gate. The argument active lists the topics that such a
+// producer is still writing to, and only these make the gate refuse the switch. The argument found has the topics that such a producer has
+// recently written to, which cause a warning.
 func gateOf(c comparison, active []string, found map[string]time.Time) switchover.Gate {
 	var problems []problem.Problem
 	if len(active) > 0 {

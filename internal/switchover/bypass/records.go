@@ -40,8 +40,8 @@ func newRecordCounter(cl *kgo.Client, topics *ask.Snapshot) *recordCounter {
 	return &recordCounter{cl: cl, topics: topics, bytesLeft: readBytes, own: map[int64]bool{}}
 }
 
-// haveMoreThan reports whether the number of clients' records in the ranges exceeds the argument passed. It reads only until the result is
-// certain.
+// haveMoreThan reports whether clients have written more than the given number of records to the offset ranges. It reads only until the
+// result is certain.
 func (r *recordCounter) haveMoreThan(ctx context.Context, ranges []offsetRange, passed int64) (bool, error) {
 	least := int64(0)
 	most := length(ranges)

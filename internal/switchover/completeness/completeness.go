@@ -31,13 +31,13 @@ type Disposition uint8
 const (
 	Moves      Disposition = iota // the topic moves with this switch
 	Moved                         // the topic belongs to a wave or a mirror whose clients are on the other cluster already
-	MovesLater                    // the topic moves with a wave that stays for now, or at a later step of this switch
+	MovesLater                    // the topic's wave is switched another time, or this switch moves the topic at a later step
 	Unwanted                      // the topic is internal to the cluster, or its clients have deleted it on the other cluster
 	Unselected                    // the configuration doesn't select the topic
 )
 
-// Topic holds the facts about one topic of the cluster that the clients leave, as input for the check that no records are missing. If the
-// Disposition is neither Moves nor Moved, only Name needs to be set as well.
+// Topic holds the facts about one topic of the cluster that the clients leave, as input for the check that no records are missing. Name and
+// Disposition are always required. The other fields are needed only if the topic moves with this switch, or has moved already.
 type Topic struct {
 	Name        string
 	Disposition Disposition
@@ -52,11 +52,15 @@ type Topic struct {
 // Partition holds the facts about one partition of the cluster that the clients leave, and about its copy. These facts are input for the
 // check that no records are missing.
 type Partition struct {
-	Read          bool  // Start, End and Grown are known
-	Start, End    int64 // the log's start and end offsets; Start may be too low
-	Grown         int64 // the number of offsets appended since the fronts passed their last write on
-	IsReverseCopy bool  // the partition is itself mirrored from the cluster that the clients move to
-	Waived        bool  // a forced switch continues without this partition
+	Read bool // Start, End and Grown are known
+	// Start and End are the log's start and end offsets. Start only serves to recognise an empty log, so it is safe to give too low a
+	// value.
+	Start, End int64
+	// Grown is the number of offsets that were appended after the fronts had begun to make requests wait, and their last writes had
+	// finished.
+	Grown         int64
+	IsReverseCopy bool // the partition is itself mirrored from the cluster that the clients move to
+	Waived        bool // a forced switch continues without this partition
 	Copy          Copy
 }
 
@@ -70,13 +74,14 @@ type Copy struct {
 	SkipsOldest bool // the mirror was configured to skip the oldest records (topics.begin_at)
 }
 
-// Oldest is the result of comparing the beginning of a partition with the beginning of its copy. It says whether the copy has the oldest
-// records that the source still keeps.
+// Oldest says whether a partition's copy has the oldest records that the source still keeps: yes, no, or unknown. A switch uses it to
+// report records that are missing at the beginning of a copy.
 type Oldest uint8
 
 // These are the results of the comparison.
 const (
-	// the comparison has failed, or the copy is missing old records and only a retention setting suggests that they have expired
+	// It is not known whether the copy has the source's oldest records. Either the two logs could not be compared, or the copy is missing
+	// old records that may have expired. A retention setting alone is no evidence that they have.
 	OldestUnknown Oldest = iota
 	OldestKept           // the copy is missing no records, or only records that are known to be past the source's retention
 	OldestLost
@@ -99,6 +104,8 @@ const (
 	Unread                // the original's log end could not be read
 	Unlisted              // the cluster has not listed its topics
 
+	// Waived means that a forced switch continues without the partition.
+	//
 	// Waived and the following kinds don't block a switch, because a later attempt would do no better, or because no record is lost.
 	Waived
 	Denied              // Lockstep's user may not describe the topic
@@ -128,7 +135,8 @@ type Result struct {
 	found  [kinds][]partkey.Key // sorted; the partition is -1 for a whole topic
 }
 
-// Judge checks whether every partition in e is completely copied, and returns each topic or partition for which that is not shown.
+// Judge checks whether every partition in e is completely copied. The result lists each topic or partition whose copy can't be confirmed as
+// complete.
 func Judge(e Evidence) Result {
 	r := Result{judged: true}
 	add := func(k Kind, topic string, partition int) {
@@ -186,8 +194,8 @@ func (t Topic) judge() (_ Kind, settled bool) {
 	return complete, false
 }
 
-// needsJudging reports whether a partition of a new topic must be checked. Only a partition that is known to be empty, and exists on one
-// cluster only, needs no check.
+// needsJudging reports whether a partition must be checked for missing records, given that its topic was created during the switch. The
+// check is skipped if the partition is known to be empty and doesn't exist on the other cluster.
 func (p Partition) needsJudging() bool {
 	mayHaveRecords := !p.Read || p.End > 0
 	onBothClusters := p.IsReverseCopy || p.Copy.Exists
@@ -206,7 +214,7 @@ func (p Partition) judge() Kind {
 		return Unread
 	case c.End < p.End-p.Grown || c.End > p.End:
 		return Differs
-	case p.Grown > 0: // even if the copy has the new records, their producer will go on writing to the original
+	case p.Grown > 0: // A producer bypasses the fronts. Even if the copy has its records so far, the switch won't move that producer.
 		return WrittenInFence
 	case c.Torn:
 		return Torn
@@ -222,8 +230,8 @@ func (p Partition) judge() Kind {
 	return complete
 }
 
-// judgeMoved checks a partition whose wave has moved already. The switch of that wave has checked the copy, so judgeMoved looks only for
-// records that exist only on the cluster that the clients have left.
+// judgeMoved checks a partition whose wave has moved already. The switch of that wave has checked the copy. So one question remains:
+// whether the cluster that the clients have left has records beyond the end of the copy.
 func (p Partition) judgeMoved() Kind {
 	switch {
 	case p.IsReverseCopy:

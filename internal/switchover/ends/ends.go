@@ -145,8 +145,9 @@ func (r Reader) refresh(ctx context.Context, was Snapshot, keys []partkey.Key) (
 	return now, err
 }
 
-// Renew is like Refresh, but also lists all topics again. It reads the whole cluster again if a wanted topic was created or deleted, or has
-// got more partitions.
+// Renew returns a copy of an earlier snapshot, with new log ends for the given partitions and a new list of topics. If a topic that r
+// selects was created or deleted, or has got more partitions, Renew reads the log ends of all selected partitions again. It does the same
+// after an error.
 func (r Reader) Renew(ctx context.Context, was Snapshot, keys []partkey.Key) (Snapshot, error) {
 	var all *ask.Snapshot
 	var unlisted error

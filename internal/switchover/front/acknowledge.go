@@ -20,7 +20,8 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	d.register(ctx, h)
 	d.awaitWaveState(ctx, h)
 	if d.front != nil && h == cmp.Or(d.routers[:]...) {
-		// While the clients are on the first cluster, the front obeys h's ledger.
+		// The front must also learn of the switches of the source's other mirrors and waves. Register for them in h's ledger, which
+		// controls the front while the clients are on their original cluster.
 		d.registerWithSiblings(ctx, h)
 	}
 	d.registered[c].Store(ctx.Err() == nil)
@@ -41,19 +42,19 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 				Error: "it serves both clusters: give the command to such an instance, once all are",
 			}
 		case e.Shut != "" || e.WithoutLedger:
-			// The front obeys no ledger, so it has nothing new to acknowledge.
+			// The front is not acting on a switch state from either ledger, so it has nothing new to acknowledge.
 		case e.By == c:
-			ack = e.ack // The front obeys this ledger.
+			ack = e.ack // The front is acting on the switch state in this ledger.
 		case st.Settled() && e.Step == epoch.SwitchSettled && e.At == d.inUse():
-			// The front obeys the other ledger. But no switch is under way, and the front passes clients to the cluster in use. So the
-			// state in this ledger is in effect too, and can be acknowledged.
+			// The front is acting on the switch state in the other ledger. But no switch is under way, and the front passes clients to the
+			// cluster in use. This ledger's state requires nothing more of the front, so it can be acknowledged too.
 			ack = e.ack
 			ack.Seq = st.Seq
 		}
 
-		// A front acknowledges FENCED only when the brokers have handled all writes that it has passed on. Holdup names a client whose
-		// writes delay that acknowledgement, or would delay it, so that the operator can be shown that client. An existing Error in ack
-		// says why the instance can't take part, and must not be overwritten.
+		// A front acknowledges FENCED only when the brokers have handled all writes that it has passed on. To show the operator which
+		// client delays that, put the client's name into the Error field. Do so also between switches, for a client that would delay the
+		// next switch. But keep an existing Error, which says why the instance can't take part.
 		toStore := ack
 		fencing := st.Step == epoch.SwitchFenced && ack.Seq < st.Seq
 		takesPart := d.front != nil && ack.Error == ""
@@ -89,9 +90,9 @@ func storeAck(ctx context.Context, h *routing.Service, mirror string, ack ledger
 	return h.Writer.PutSwitchAck(ctx, mirror, h.ID, ack, with...)
 }
 
-// register stores in the ledger that this instance has a front, before the front opens. A switch waits for every registered front, unless
-// the switch was stored before the registration. In that case, this instance has read the switch by the time it has read its own
-// registration back (W6).
+// register stores in the ledger that this instance has a front, before the front serves clients. As a result, the front can't miss a switch
+// (W6). A switch that begins after the registration waits for this front. A switch that began earlier precedes the registration in the
+// ledger, so the instance has read that switch when register returns.
 func (d *driver) register(ctx context.Context, h *routing.Service) {
 	h.View.Until(ctx, func() bool { return h.View.Instance(d.ID) != nil }) // `lockstep forget` finds only instances that have an entry
 	for d.front != nil {
@@ -107,8 +108,8 @@ func (d *driver) register(ctx context.Context, h *routing.Service) {
 // state of its mirror, because it takes over some of the mirror's clients.
 func (d *driver) awaitWaveState(ctx context.Context, h *routing.Service) {
 	sel := h.Selection(d.mirror)
-	// The ledger entry that records the wave is in the same ledger partition as this instance's acknowledgement. So once the instance has
-	// read its acknowledgement back, it has also read the wave's entry, if one exists.
+	// The loop first makes sure that this instance has written its own entry for the wave's switch (storeAck), and has read it back. The
+	// entry that records the wave is in the same ledger partition. So the instance has then also read the wave's entry, if one exists.
 	for registered := d.front != nil; h.IsWave(d.mirror) && ctx.Err() == nil; backoff.Sleep(ctx, switchover.RetryPause/10) {
 		registered = registered || storeAck(ctx, h, d.mirror, ledger.SwitchAck{}) == nil
 		if !registered {
@@ -127,9 +128,9 @@ func (d *driver) awaitWaveState(ctx context.Context, h *routing.Service) {
 	}
 }
 
-// registerWithSiblings registers this instance for the switches of the source's other mirrors and waves, so that the front has read their
-// states before it opens. Such a switch waits for this instance, unless the switch was stored before the registration. In that case, the
-// instance reads the switch when it reads its registration back (W6).
+// registerWithSiblings registers this instance in the ledger for the switches of the source's other mirrors and waves. It runs before the
+// front serves clients, so that the front can't miss such a switch (W6). A switch that begins after the registration waits for this
+// instance. A switch that began earlier precedes the registration in the ledger, so the instance has read that switch by then.
 func (d *driver) registerWithSiblings(ctx context.Context, h *routing.Service) {
 	for _, name := range h.Siblings(d.mirror) {
 		for _, registered := h.View.SwitchAcks(name)[d.ID]; !registered && ctx.Err() == nil; {

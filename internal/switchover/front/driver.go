@@ -49,7 +49,7 @@ type appliedDecision struct {
 	// touched has the topics that clients have written to since ARMED. It is set only for the state FENCED, and only if the writes were
 	// tracked.
 	touched    *ledger.Touched
-	everOpened bool // the front has been open, most recently to the cluster At
+	everOpened bool // everOpened means that the front has passed clients on before, most recently to the cluster in Decision.At.
 }
 
 func (e *appliedDecision) serves(c sites.Cluster) bool {
@@ -91,8 +91,8 @@ func (d *driver) run(ctx context.Context) {
 	d.followLedgers(ctx)
 }
 
-// facts gathers the input for the front's decision from the ledgers. The argument worked has, for each cluster, when the front last passed
-// clients to that cluster and could read its ledger. facts updates these times.
+// facts gathers from the ledgers what is needed to decide to which cluster the front passes clients. It also updates the times in its
+// argument. For each cluster, that is the last time at which the front passed clients to the cluster and could read its ledger.
 func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 	f := sites.Facts{SourceOverride: d.sourceOverride(d.mirror)}
 	for h := range d.Ledgers {
@@ -118,8 +118,10 @@ func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 	return f
 }
 
-// usedLately reports whether cluster c has had clients recently. If not, a front that can't read the other cluster's ledger stays shut. The
-// front may have missed a failover, and would then send the clients back to old data (W24). st is the switch's state in c's own ledger.
+// usedLately reports whether cluster c has had clients recently. If the other cluster's ledger can't be read, a front passes clients to c
+// only in that case. Otherwise the front may have missed a failover, and would send the clients back to old data (W24).
+//
+// The argument worked is the last time at which this front served c and could read c's ledger. st is the switch's state in that ledger.
 func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch) bool {
 	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.RecentUseLimit }
 	switch {
@@ -129,20 +131,22 @@ func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch)
 		return true // Some front has recently stored in the cluster's ledger that it passes clients to the cluster.
 	}
 
-	// A switch may have just moved the clients to c, so that no front has stored yet that it serves c. In the states of c's ledger,
-	// SideDestination means c.
+	// Right after a switch, no front has recorded yet that it serves c. So a recent switch state that has the clients on c counts too. (c
+	// is the destination in its own ledger.)
 	return st.Side == epoch.SideDestination && recent(st.At)
 }
 
-// needsSecondLedger reports whether the front must wait for the second cluster's ledger to be read. That is so if another wave or the
-// mirror has left the first cluster, or is leaving it. Only the second ledger says which topics and groups the front must then refuse.
+// needsSecondLedger reports whether the front must wait until the ledger of the second cluster in the configuration has been read. That is
+// so if the clients of a different wave or mirror have moved to that cluster, or are moving. This front must then refuse requests for their
+// topics and groups, which only that ledger lists.
 func (d *driver) needsSecondLedger() bool {
 	return !d.second.View.Ready() && slices.ContainsFunc(d.Halves[sites.First].View.SwitchedMirrors(), func(name string) bool {
 		return name != d.mirror && d.HasOwnState(name, sites.First) && waves.Leaving(d.EffectiveState(name))
 	})
 }
 
-// followLedgers recomputes the front's decision whenever the ledgers change, and applies each new decision.
+// followLedgers decides what the front must do: pass clients to one cluster, make their requests wait, or serve nobody. It decides again
+// whenever the ledgers change, and applies each new decision.
 func (d *driver) followLedgers(ctx context.Context) {
 	var worked [2]time.Time
 	var following sync.WaitGroup
@@ -154,7 +158,8 @@ func (d *driver) followLedgers(ctx context.Context) {
 		d.writes.close()
 	}()
 
-	// The goroutine of the previous decision is ended first, so that only one goroutine at a time opens or shuts the front.
+	// Each change of the front's behaviour is applied by its own goroutine. The previous goroutine is ended first, so that only one at a
+	// time controls the front.
 	for first, more := true, true; more; first = false {
 		wait := d.changeWaiter(ctx, d.wakeUps[2])
 		if c := d.decide(d.facts(&worked)); c != last || first {
@@ -168,7 +173,8 @@ func (d *driver) followLedgers(ctx context.Context) {
 	}
 }
 
-// apply puts a decision into effect, and prepares its acknowledgement. ctx is cancelled when the decision is replaced.
+// apply makes the front do what c says: pass clients to one cluster, make their requests wait, or serve nobody. It then prepares the ledger
+// entry that acknowledges the switch's state. ctx is cancelled when a newer decision replaces c.
 func (d *driver) apply(ctx context.Context, c sites.Decision) {
 	keepsRestartFile := false
 	if c.Shut == "" && !c.WithoutLedger {
@@ -179,8 +185,9 @@ func (d *driver) apply(ctx context.Context, c sites.Decision) {
 			d.o.Logger.Info("switch", "mirror", d.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", d.Name(c.At))
 		}
 
-		// A restart file lets a front open to the source after a restart, without reading the ledger. Outdated files must be removed before
-		// the acknowledgement. Otherwise the front could open to the source although the clients have moved.
+		// A restart file lets a restarted instance pass clients to the source without reading the ledger. Outdated files must be removed
+		// before the instance acknowledges the switch's new state. Otherwise a restart could send clients to the source although they have
+		// moved.
 		keepsRestartFile = d.removeOutdatedFiles(ctx, c)
 		d.second.SetRules()
 	}
@@ -253,7 +260,8 @@ func (d *driver) openOrShut(ctx context.Context, c sites.Decision) error {
 	d.open.Store(true)
 	d.front.Open(c.At.Side(), c.Raise)
 	if armed {
-		// If a transaction still begins after this timeout, the switch finds it in the state FENCED.
+		// Wait at most a second for the requests in flight that could still begin a transaction. A transaction that begins later is not
+		// missed, because the switch detects it when the fronts make all requests wait (FENCED).
 		holding, cancel := context.WithTimeout(ctx, time.Second)
 		d.front.HoldTransactions(holding)
 		cancel()
@@ -284,11 +292,13 @@ func (d *driver) fence(ctx context.Context, c sites.Decision) error {
 		}
 	}
 
-	// The fronts of the source's other mirrors and waves stay open, so they must refuse the topics and groups that move (W30).
+	// The source's other mirrors and waves keep serving their clients. Their fronts must now refuse requests for the topics and groups that
+	// this switch moves (W30).
 	if len(d.routers[c.By].Siblings(d.mirror)) > 0 {
 		seq := d.Stored(d.mirror, sites.First).LeaderSeq
 		if c.By == sites.First {
-			// the rules for refusing requests come from the second cluster's ledger, so wait until it has this state
+			// The list of topics and groups to refuse is built from the other cluster's ledger. So wait until this instance has read the
+			// state FENCED there too.
 			d.second.View.UntilSwitch(ctx, func() bool { return d.Stored(d.mirror, sites.Second).Seq >= seq })
 			d.second.SetRules()
 		}
@@ -317,9 +327,11 @@ func (d *driver) abandon(ctx context.Context) {
 	}
 }
 
-// awaitFailover waits up to a second until this instance has read the partitions' new states and last copy positions from the ledger. These
-// entries are in other ledger partitions than the switch's state, so they can arrive later. Without them, the clients' first requests would
-// have to be retried. h may be nil.
+// awaitFailover waits until this instance has read from the ledger that the mirror's partitions are ready for the moved clients. Otherwise
+// the clients' first requests would have to be retried. The partitions' entries can arrive later than the switch's state, because the
+// ledger topic has many partitions.
+//
+// The wait lasts at most a second. h may be nil.
 func (d *driver) awaitFailover(ctx context.Context, h *switchover.ClusterPart) {
 	if h == nil {
 		return
@@ -328,7 +340,7 @@ func (d *driver) awaitFailover(ctx context.Context, h *switchover.ClusterPart) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	h.View.Until(ctx, func() bool {
-		// without this entry, the wait at worst lasts until its timeout
+		// The error is ignored. If the source's log ends can't be read from the ledger, the wait at worst lasts until its timeout.
 		sourceEnds, _ := completenote.SourceEndsNote.Shared(h.View, d.mirror)
 		topics := maps.Keys(h.View.Topics())
 		if sourceEnds != nil && sourceEnds.ReadBeforeFence && sourceEnds.Seq+2 >= h.State(d.mirror).Seq {

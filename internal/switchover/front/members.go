@@ -8,19 +8,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// lastMemberReport identifies the list of group members that a front has last reported to a switch. The switch needs the members to create
-// their seats on the other cluster.
+// lastMemberReport remembers when a front last reported its clients' group members to a switch, so that the next report can be limited to
+// the changes. The switch needs the members to create their seats on the other cluster.
 //
-// The front reports when the other cluster's ledger shows ARMED, and again at FENCED. Clients wait during the report at FENCED, so that
-// report has only the changes since the last one.
+// The front reports all members when the other cluster's ledger shows ARMED. At FENCED it reports only the changes, because clients are
+// waiting then.
 type lastMemberReport struct {
 	report  ledger.MemberReport // the last report, without its members
 	version int64               // the version of the member table at the last report
 }
 
 // memberReport returns the list of group members that the front must now store in cluster c's ledger, or nil. The switch needs the members
-// to create their seats. Once the list is stored, the caller replaces last with the second result. acked is the sequence number of the
-// state that the front acknowledges in the same write.
+// to create their seats.
+//
+// The caller stores the list together with its acknowledgement of a switch state, and acked is that state's sequence number. The argument
+// last describes the previous report. Once the list is stored, the caller passes the returned lastMemberReport instead.
 func (d *driver) memberReport(last lastMemberReport, c sites.Cluster, acked int64) (*ledger.Note, lastMemberReport) {
 	if d.front == nil {
 		return nil, last
@@ -28,9 +30,9 @@ func (d *driver) memberReport(last lastMemberReport, c sites.Cluster, acked int6
 	var due ledger.MemberReport
 	own := d.Stored(d.mirror, c)
 	leading := d.Stored(d.mirror, c.Other())
-	// A switch stores each state first in the ledger of the cluster that the clients move to, and then copies the state to the other
-	// ledger. Only a copy has a Leader, and its LeaderSeq is the original's sequence number. A foreign state is a copy from another
-	// installation.
+	// A switch stores each state first in the ledger of the cluster that the clients move to, and then repeats it in the other ledger. The
+	// field Leader is empty in the original state, and set in the repeated one. LeaderSeq is then the original's sequence number. States
+	// that come from another Lockstep installation (IsForeign) are ignored here.
 	fencedByOther := own.Step == epoch.SwitchFenced && own.Leader != "" && !d.Halves[c].IsForeign(own)
 	armedByOther := leading.Step == epoch.SwitchArmed && leading.Leader == "" && !leading.Lost
 	switch {

@@ -29,8 +29,8 @@ func WithOneLedger(routers [2]*routing.Service, o Options) *Service {
 	return newService(routers, o, func(s *Service) rules { return oneLedger{s} })
 }
 
-// Driven also returns the mirrors and waves for which this instance has no front, because the instance's other listeners may pass on writes
-// to their topics.
+// Driven returns the mirrors and waves in whose switches this instance takes part. That includes those for which it has no front, because
+// its other listeners may pass on writes to their topics.
 func (r oneLedger) Driven() []string                                 { return r.s.second.SwitchesJoined() }
 func (oneLedger) decide(f sites.Facts) sites.Decision                { return sites.DecideAlone(f) }
 func (oneLedger) refuses(ledger.Switch) bool                         { return false }
@@ -56,8 +56,9 @@ func (s *Service) overrideToSource(mirror string, raise int32) {
 	}
 }
 
-// doWithoutLedger returns when the ledger has been read. Until then, it opens each front for which the instance's previous process has
-// recorded in a file that the clients are on the source. For the other fronts, it logs the command that opens them.
+// doWithoutLedger lets fronts serve clients while the ledger can't be read, and returns when the ledger has been read. The instance's
+// previous process may have left a file which says that a mirror's clients are on the source. If so, that mirror's front passes clients to
+// the source. For the other fronts, doWithoutLedger logs the command with which an operator can order the same.
 func (r oneLedger) doWithoutLedger(ctx context.Context) {
 	s := r.s
 	files := map[string]restartFile{}
@@ -128,7 +129,7 @@ func (s *Service) OpenWithoutLedger(ctx context.Context, r switchover.Move) (*sw
 }
 
 // attend acknowledges the switch's states. If the ledger was lost, attend first waits until it is known again which cluster the clients
-// use. Otherwise the front would send clients that have already moved back to the source.
+// use. Otherwise the front would pass clients to the source, even if they had been switched to the destination.
 func (oneLedger) attend(ctx context.Context, d *driver, h *routing.Service) {
 	view := d.second.View
 	if d.sourceOverride(d.mirror) != nil && d.second.State(d.mirror).State() != "FREE" {

@@ -18,22 +18,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// No switch gets past ARMED without the acknowledgement of every registered front (W6). So clients that were on the source are still there
-// as long as an instance stays registered and acknowledges no switch. That instance needs no ledger to be sure of this. A restart file
-// keeps that knowledge over a restart. The instance removes the file before it acknowledges a switch, and before it deregisters.
+// A restart file is a local file which says that a mirror's clients are on the source. With it, a restarted instance can serve them while
+// the ledger can't be read.
 //
-// `lockstep forget` also ends a registration, once the operator has made sure that the instance has ended. So the file is valid only for a
-// process that starts within [timing.RestartFileTTL] after the previous process.
+// The file can be trusted because each front is registered in the ledger, and no switch gets past ARMED until every registered front has
+// acknowledged it (W6). The instance removes the file before it acknowledges a switch, and before it deregisters.
+//
+// An operator can also deregister an instance that has ended, with `lockstep forget`. That leaves the file behind. For this reason, the
+// file is valid only for a process that starts within [timing.RestartFileTTL] after the previous process.
 
 // restartFile is the content of a local file which records that a mirror's clients are on the source. The file lets a restarted instance
 // open its front while the ledger can't be read.
 type restartFile struct {
-	Raise int32     `json:"raise"` // what the front adds to the source's leader epochs, as in epoch.Switch
+	// Raise is what the front adds to the source's leader epochs, for clients that have seen higher epochs on the destination. It normally
+	// comes from the ledger (epoch.Switch).
+	Raise int32     `json:"raise"`
 	At    time.Time `json:"at"`
 }
 
-// restartFilePath returns the path of a mirror's restart file, or "" if the instance keeps none. The path depends on the instance's id, so
-// an instance without a fixed id never finds the file of its previous process.
+// restartFilePath returns the path of the local file which records that a mirror's clients are on the source, or "" if the instance keeps
+// no such file. The path depends on the instance's id, so an instance without a fixed id never finds the file of its previous process.
 func (s *Service) restartFilePath(mirror string) string {
 	if s.o.Dir == "" || s.second.Front(mirror) == nil {
 		return ""
@@ -41,18 +45,20 @@ func (s *Service) restartFilePath(mirror string) string {
 	return filepath.Join(s.o.Dir, fmt.Sprintf("front-%.16x", sha256.Sum256([]byte(s.ID+"/"+mirror))))
 }
 
-// removeOutdatedFiles removes the restart files that contradict the decision c, which the front is about to apply. It retries until the
-// files are gone. It reports whether the front may keep a file, and so may apply c after a restart without reading the ledger.
+// removeOutdatedFiles removes the restart files that will be wrong once the front acts on c, and retries until they are gone. A restart
+// file lets a restarted instance pass clients to the source without reading the ledger. The result says whether this front may still keep
+// such a file.
 func (d *driver) removeOutdatedFiles(ctx context.Context, c sites.Decision) (keep bool) {
 	if d.o.Dir == "" {
 		return false
 	}
 	txnSnapshot, err := d.second.TxnNotes(d.mirror).Snapshot(epoch.SideSource)
-	// A file can only say that no switch is under way, and that the clients are on the source, which is sites.First.
+	// A restart file makes a restarted instance pass clients to the source (sites.First). So it may be kept only if the clients are there,
+	// and no switch is under way.
 	atRestOnSource := c.Step == epoch.SwitchSettled && c.At == sites.First
 	keep = err == nil && d.front != nil && atRestOnSource
-	// txnSnapshot is the ledger entry that lists the transactional ids of a switch back to the source. If one of these producers has come
-	// back to the source (Client is set), the front needs that entry. The front then must not open without the ledger.
+	// txnSnapshot is the ledger entry about the transactional producers in a switch back to the source. Client is set for each producer
+	// that has moved back. The front needs the entry to translate such a producer's requests, so it must not start without the ledger.
 	if txnSnapshot != nil {
 		for _, p := range txnSnapshot.IDs {
 			keep = keep && p.Client == nil
@@ -69,8 +75,9 @@ func (d *driver) removeOutdatedFiles(ctx context.Context, c sites.Decision) (kee
 	return keep
 }
 
-// renewIfNoSiblingMoved renews a front's restart file, unless another mirror or wave has left the same source, or is about to. The front
-// then needs the ledger to know which topics and groups have moved.
+// renewIfNoSiblingMoved renews the restart file, which lets a restarted instance pass a mirror's clients to the source without reading the
+// ledger. It does nothing if the clients of another mirror or wave have left that source, or are about to. In that case, the front needs
+// the ledger to know which topics and groups have moved.
 func (s *Service) renewIfNoSiblingMoved(ctx context.Context, mirror string, raise int32) {
 	if s.restartFileLock.Acquire(ctx) != nil {
 		return
@@ -81,17 +88,17 @@ func (s *Service) renewIfNoSiblingMoved(ctx context.Context, mirror string, rais
 	}
 }
 
-// removeRestartFiles removes the restart files that a mirror's new switch state has made invalid. keepOwn means that the state doesn't
-// invalidate the mirror's own file.
+// removeRestartFiles removes the restart files that a mirror's new switch state has made invalid. (Such a file lets a restarted instance
+// pass clients to the source without reading the ledger.) keepOwn means that the state doesn't invalidate the mirror's own file.
 func (s *Service) removeRestartFiles(ctx context.Context, mirror string, keepOwn bool) (err error) {
 	if err := s.restartFileLock.Acquire(ctx); err != nil {
 		return err
 	}
 	defer s.restartFileLock.Release()
 	for _, name := range append(s.second.Siblings(mirror), mirror) {
-		// Siblings are the other mirrors and waves of the same source. SiblingsIdle is false if one of them has left the source, or is
-		// being switched. This front must then refuse the topics and groups that move, and only the ledger lists them. So its restart file
-		// must be removed.
+		// SiblingsIdle is false if another mirror or wave of the same source has been switched away, or is being switched. The named
+		// mirror's front must then refuse the moved topics and groups, which only the ledger lists. So remove the file that would let that
+		// front start without the ledger.
 		ownIsInvalid := name == mirror && !keepOwn
 		if ownIsInvalid || !s.second.SiblingsIdle(name) {
 			err = errors.Join(err, s.removeRestartFile(name))
@@ -100,7 +107,8 @@ func (s *Service) removeRestartFiles(ctx context.Context, mirror string, keepOwn
 	return err
 }
 
-// writeRestartFile writes a mirror's restart file with the current time. It needs no fsync, because a lost file only keeps the front shut.
+// writeRestartFile records in a local file that a mirror's clients are on the source at the current time. It needs no fsync. If the file is
+// lost, a restarted front merely serves no clients until it has read the ledger.
 func (s *Service) writeRestartFile(mirror string, raise int32) {
 	file := s.restartFilePath(mirror)
 	text, err := json.Marshal(restartFile{raise, time.Now()})
@@ -140,8 +148,9 @@ func (s *Service) removeRestartFile(mirror string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// closeRestartFiles removes the restart files when the instance shuts down. If the ledger can't be read, the files are kept. The instance
-// then also stays registered, because the files are valid only while it is registered.
+// closeRestartFiles runs when the instance shuts down. It removes the restart files, which let the next process pass clients to the source
+// without reading the ledger. If the ledger can't be read now, the files are kept. The instance then stays registered in the ledger, so
+// that no switch can make the files wrong.
 func (s *Service) closeRestartFiles() {
 	keep := !s.second.View.Fresh()
 	for mirror := range s.second.AllFronts() {

@@ -20,8 +20,11 @@ import (
 // Options configures a [Service], which opens and shuts an instance's fronts during switches.
 type Options struct {
 	Logger *slog.Logger
-	// Dir is a folder that outlasts the process, or "". The instance records there that the clients are on the source (restart_file.go). If
-	// Dir is set, a call of StayRegistered must keep the instance from deregistering when it shuts down.
+	// Dir is a folder that outlasts the process, or "". A file there lets a restarted instance pass clients to the source while the ledger
+	// can't be read (restart_file.go).
+	//
+	// StayRegistered is required if Dir is set. The service calls it at a shutdown that leaves such a file behind. It must keep the
+	// instance registered in the ledger, so that switches still wait for the instance.
 	Dir            string
 	StayRegistered func()
 	// WatchWrites begins to collect the topics that this instance's clients change on a cluster. The function that it returns ends the
@@ -32,20 +35,23 @@ type Options struct {
 	Passed func(context.Context, epoch.Side) (ledger.Passed, error)
 }
 
-// rules is the interface for opening and shutting the fronts where installations differ. One implementation is for an installation with one
-// ledger, and the other for an installation with two.
+// rules is the part of the fronts' control that depends on the kind of installation, such as deciding to which cluster a front passes
+// clients. One implementation is for an installation with one ledger, and the other for an installation with two.
 type rules interface {
 	// Driven returns the sorted names of the mirrors and waves whose switches this instance takes part in.
 	Driven() []string
 	decide(sites.Facts) sites.Decision
-	// attend takes part in a mirror's switches in one ledger, once that ledger has been read. refuses reports whether the instance declines
-	// to take part in the switch that has the given state.
+	// attend writes the front's acknowledgements of a mirror's switch states to one cluster's ledger. It is called once that ledger has
+	// been read.
 	attend(context.Context, *driver, *routing.Service)
+	// refuses reports whether the instance declines to take part in the switch that has the given state.
 	refuses(ledger.Switch) bool
 	splitOffWave(ctx context.Context, h *routing.Service, wave, mirror string) error
-	// doWithoutLedger is called once, when the instance starts. warnIfShut is called for each decision, with a context that ends when the
-	// decision is replaced.
+	// doWithoutLedger lets the fronts serve clients before the ledger has been read, where that is safe. It is called once, when the
+	// instance starts.
 	doWithoutLedger(context.Context)
+	// warnIfShut may log a warning if c says that the front passes clients to neither cluster. It is called for each new c, and ctx ends
+	// when c is replaced.
 	warnIfShut(ctx context.Context, mirror string, c sites.Decision)
 }
 
@@ -59,10 +65,10 @@ type Service struct {
 	second  *routing.Service
 
 	drivers atomic.Pointer[[]*driver] // the whole mirror's driver comes first; only Run replaces the list
-	// allNames has the names of the mirrors and waves that have a driver, and of the waves that only a ledger lists. The latter are
-	// included because the clients' location must not depend on one instance's configuration file.
+	// allNames has the names of all known mirrors and waves, for finding out where their clients are. It includes the waves that are in a
+	// ledger but not in this instance's configuration file. Otherwise the result would depend on that file.
 	allNames        atomic.Pointer[[]string]
-	ledgerWasRead   bool         // the second cluster's ledger had been read at the last updateDrivers
+	ledgerWasRead   bool         // ledgerWasRead means that the ledger of s.second had already been read when updateDrivers last ran.
 	sourceOverrides sync.Map     // maps a mirror's name to its [sites.Facts].SourceOverride
 	restartFileLock ctxsync.Lock // serialises the changes of the restart files
 }
@@ -112,7 +118,8 @@ func (s *Service) updateDrivers() (all []*driver) {
 		d := s.driver(name)
 		if isWave := s.second.IsWave(name); d == nil || d.front != fronts[name] || d.wave != isWave {
 			d = newDriver(s, name, fronts[name], isWave)
-			// The ledger had been read at the previous update, and this instance then had no switch of this name to take part in.
+			// A new driver may track the writes of the next switch only if it can't have missed the beginning of that switch. That is
+			// certain here if the instance has no front for this name, and the ledger showed no switch for it at the previous update.
 			d.writes.sawNoSwitch = read && d.front == nil && s.driver(name) == nil
 		}
 		all = append(all, d)
@@ -135,7 +142,7 @@ func (s *Service) updateDrivers() (all []*driver) {
 	return all
 }
 
-// driver returns the driver of a mirror or a wave, or nil.
+// driver returns the object that controls this instance's front of the named mirror or wave, or nil.
 func (s *Service) driver(name string) *driver {
 	for _, d := range *s.drivers.Load() {
 		if d.mirror == name {

@@ -15,15 +15,17 @@ import (
 
 // This file reports the status of an installation at two sites.
 
-// noMoveSwitchNote holds the newest `switch --lost` that has moved no client. Such a switch is identified by the sequence number of the
-// state that it has stored.
+// noMoveSwitchNote holds the newest `switch --lost` that has moved no client. That happens if the clients are on the requested cluster
+// already. The note keeps the status from reporting such a command as a failover.
 var noMoveSwitchNote = ledger.Declare[noMoveSwitch]("switch-stayed", ledger.PerMirror, "14f2fcff")
 
-// noMoveSwitch is the ledger entry for a `switch --lost` that moved no client, because the clients were on the target cluster already. The
-// entry keeps the status from reporting that command as a failover.
+// noMoveSwitch is the ledger entry for a `switch --lost` that moved no client, because the clients were on the requested cluster already.
+// The status normally reports each `switch --lost` as a failover, and this entry marks an exception. Seq is the sequence number of the
+// state that the command has stored.
 type noMoveSwitch struct {
-	Seq   int64 `json:"claim"`
-	Moved int64 `json:"moved,omitempty"` // the last earlier `switch --lost` that may have moved clients
+	Seq int64 `json:"claim"`
+	// Moved is the sequence number of the last earlier `switch --lost` that may have moved clients.
+	Moved int64 `json:"moved,omitempty"`
 }
 
 // roundTripStates is the number of states that two planned switches go through. Clients can't have left a cluster and returned in fewer
@@ -43,9 +45,8 @@ func (s *Service) Sites() switchover.Sites {
 		moved := s.lastMove(c, states[c].Claim)
 		broughtByLostSwitch := moved > 0 && states.ClientsPer(c) == c
 		if broughtByLostSwitch && states[c].Settled() && x.Readable {
-			// A `switch --lost` has moved the clients to this cluster, its ledger says that they are still there, and no switch is under
-			// way. The status then names the fronts that have not acknowledged the move (Silent), because they may still serve the lost
-			// cluster.
+			// The clients are on this cluster because of a `switch --lost`, and no switch is under way. Fronts that have not acknowledged
+			// that switch may still serve the lost cluster, so list them in x.Silent.
 			x.FailedOver = !x.ForcedInUseAt.IsZero() && states[c].Seq-moved < roundTripStates
 			acks := s.Halves[c].View.SwitchAcks(s.Whole)
 			// This instance is left out, because it has read the switch even if its front is shut and has acknowledged nothing.
@@ -71,11 +72,11 @@ func (s *Service) Sites() switchover.Sites {
 }
 
 // awaitsFailback reports whether any partition on cluster c waits for an operator's failback. That happens after clients have left c
-// without a planned switch (Unfenced), because c may then have diverged records. st is the state in c's ledger, in which the source is the
-// other cluster.
+// without a planned switch, because c may then have diverged records. st is the switch state from c's ledger. That ledger calls c the
+// destination, and the other cluster the source.
 func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
 	if !st.Unfenced || st.Side != epoch.SideSource {
-		return false // The clients have not left c without a planned switch, or are back on c.
+		return false // The clients are on c, or they have left it with a planned switch.
 	}
 
 	return slices.ContainsFunc(d.Halves[c.Other()].Partitions(d.mirror), func(onOther *ledger.Partition) bool {
@@ -87,9 +88,9 @@ func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
 			return true // Nothing has been mirrored into the partition on c yet.
 		}
 
-		// Mark is the sequence number of the switch state in which the partition's newest command was given, or 0 for an operator's
-		// command. A number up to st.Keep means that the command is from before the clients left c. The partition then stays STOPPED until
-		// an operator fails it back.
+		// Mark says when a switch last ordered the partition's failover or failback, as a sequence number of the switch's states. It is 0
+		// if an operator gave the order. st.Keep is the sequence number at which the clients left c. A partition whose last order is not
+		// newer than that stays STOPPED until an operator fails it back.
 		return onC.Record != nil && onC.Stopped() && onC.Mark() <= st.Keep
 	})
 }
@@ -98,14 +99,16 @@ func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
 // of the newest `switch --lost`, whether or not it moved clients.
 func (s *Service) lastMove(c sites.Cluster, newest int64) int64 {
 	if n, _ := noMoveSwitchNote.Value(s.Halves[c].View, s.Whole); n.Seq == newest {
-		// If the entry is missing, every `switch --lost` counts as one that may have moved clients.
+		// The ledger records that the newest `switch --lost` has moved no client, so return the earlier one. Without such a record, the
+		// newest one is assumed to have moved clients.
 		return n.Moved
 	}
 	return newest
 }
 
-// NoMoveNote returns the ledger note for a `switch --lost` to cluster c that moves no client. seq is its sequence number, and before is the
-// number of the previous `switch --lost` in c's ledger. The result is nil if the front was shut.
+// NoMoveNote returns the ledger entry which records that a `switch --lost` moves no client, because the clients are on cluster c already.
+// seq is the sequence number of that switch, and before is the number of the previous `switch --lost` in c's ledger. The result is nil if
+// this instance's front was passing clients to neither cluster.
 func (s *Service) NoMoveNote(c sites.Cluster, seq, before int64) *ledger.Note {
 	if s.driver(s.Whole).applied.Load().Shut != "" {
 		return nil

@@ -18,12 +18,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// twoLedgers decides when the fronts open and shut in an installation at two sites, where each cluster has a ledger.
+// twoLedgers holds the rules that decide to which cluster, if any, the fronts pass clients. It is for an installation at two sites, where
+// each cluster has a ledger.
 type twoLedgers struct{ s *Service }
 
 // WithTwoLedgers returns a service for an installation at two sites. The service does nothing until Run is called.
 func WithTwoLedgers(routers [2]*routing.Service, o Options) *Service {
-	o.Dir = "" // a front reads the ledger of the cluster that it serves, so it needs no restart file
+	// Dir is for files that let a front serve the source while the destination's ledger is down. At two sites they are not needed, because
+	// each cluster has its own ledger.
+	o.Dir = ""
 	return newService(routers, o, func(s *Service) rules { return twoLedgers{s} })
 }
 
@@ -38,9 +41,9 @@ func (r twoLedgers) warnIfShut(ctx context.Context, mirror string, c sites.Decis
 	}
 }
 
-// refuses is true for a planned switch that waits for acknowledgements in the wrong ledger. A switch stores its states in one ledger, and
-// copies them to the other ledger with Leader set. A switch of this installation waits only in the ledger with the copies. A switch that
-// waits in the ledger with the originals could not control the front.
+// refuses reports whether the front declines to take part in the switch that has the state st. At two sites, a planned switch stores its
+// states in one ledger, and repeats them in the other ledger with the field Leader set. The switch must wait for the fronts'
+// acknowledgements in that other ledger, which controls the fronts. So the front declines if a planned switch's state has no Leader.
 func (twoLedgers) refuses(st ledger.Switch) bool { return !st.Settled() && !st.Lost && st.Leader == "" }
 
 func (twoLedgers) attend(ctx context.Context, d *driver, h *routing.Service) {
@@ -50,8 +53,8 @@ func (twoLedgers) attend(ctx context.Context, d *driver, h *routing.Service) {
 	d.acknowledge(ctx, h)
 }
 
-// splitOffWave gives a new wave a switch state of its own. It first waits for the other cluster's ledger. Otherwise an instance that has
-// just started could treat a wave as new although the wave has already moved.
+// splitOffWave gives a new wave a switch state of its own. It first waits until the other cluster's ledger has been read, because that
+// ledger may show that the wave has already moved. Otherwise an instance that has just started could treat such a wave as new.
 func (twoLedgers) splitOffWave(ctx context.Context, h *routing.Service, wave, mirror string) error {
 	brief, cancel := context.WithTimeout(ctx, timing.LedgerSilentAfter)
 	// a timeout is ignored, so that a wave can be added while the other site is down
@@ -61,20 +64,22 @@ func (twoLedgers) splitOffWave(ctx context.Context, h *routing.Service, wave, mi
 	case !h.Inherits(wave, h.Cluster): // the wave has its own state in the other ledger, so it must not inherit the mirror's
 		return h.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 	case h.State(mirror).Seq == 0:
-		return ledger.ErrOvertaken // the mirror's first state is about to be stored
+		// The mirror has no state yet for the wave to inherit. copyDecisions is about to store one, and this error makes the caller retry
+		// without a warning.
+		return ledger.ErrOvertaken
 	}
 	return h.InitWave(ctx, wave, mirror)
 }
 
 // copyDecisions copies the outcome of each switch from the other cluster's ledger into the ledger of cluster c. Every instance does so,
-// because any instance may be the only one that read the outcome before the other site was lost. copyDecisions also stores in c's ledger
-// when the front last passed clients to c.
+// because any instance may be the only one that read the outcome before the other site was lost. copyDecisions also updates the entry in
+// c's ledger that has the last time at which a front passed clients to c.
 func (d *driver) copyDecisions(ctx context.Context, c sites.Cluster) {
 	var suspectedAt time.Time
 	for more := true; more; {
 		wait := d.changeWaiter(ctx, nil)
-		// stateToCopy uses the ledgers as far as they have been read. It must come after these two calls, so that its result includes the
-		// reads that they report.
+		// Find out whether both ledgers have been read to their ends before calling stateToCopy. In the opposite order, stateToCopy could
+		// use older contents than ownRead and otherRead promise.
 		_, ownRead := d.Halves[c].View.SyncedSince(suspectedAt)
 		_, otherRead := d.Halves[c.Other()].View.SyncedSince(suspectedAt)
 		next, due, seemsLost := d.stateToCopy(c)
@@ -82,7 +87,9 @@ func (d *driver) copyDecisions(ctx context.Context, c sites.Cluster) {
 		case !due || !d.Halves[c].View.Fresh():
 			suspectedAt = time.Time{} // There is nothing to copy, or this ledger has not been read recently.
 		case seemsLost && suspectedAt.IsZero():
-			suspectedAt = time.Now() // This ledger seems to have lost states, but the instance's copy of it may only be lagging.
+			// The other ledger refers to a switch state that this ledger doesn't have. Either it was lost, or this instance has not read it
+			// yet.
+			suspectedAt = time.Now()
 		case seemsLost && (!ownRead || !otherRead):
 			// Wait until both ledgers have been read to their ends since states first seemed to be lost.
 		default:
@@ -105,9 +112,10 @@ func (d *driver) copyDecisions(ctx context.Context, c sites.Cluster) {
 	}
 }
 
-// stateToCopy returns the switch state that is missing in cluster c's ledger, and whether there is such a state. seemsLost means that c's
-// ledger seems to have lost states. That conclusion rests on a missing entry, so the caller must confirm it by reading the ledgers to their
-// ends.
+// stateToCopy returns the switch state that cluster c's ledger must store to catch up with the other ledger, and whether there is one.
+//
+// seemsLost means that the other ledger refers to a state that c's ledger doesn't have. The instance may just not have read that state yet,
+// so the caller must confirm the loss by reading both ledgers to their ends.
 func (d *driver) stateToCopy(c sites.Cluster) (next ledger.Switch, due, seemsLost bool) {
 	own := d.Stored(d.mirror, c)
 	theirs := d.Stored(d.mirror, c.Other())
@@ -118,16 +126,18 @@ func (d *driver) stateToCopy(c sites.Cluster) (next ledger.Switch, due, seemsLos
 	case own.Err != nil || theirs.Err != nil:
 		return next, false, false // A state can't be read.
 	case !theirs.Settled():
-		// A switch is under way in the other ledger, and copies its own states. Only the final state of a switch is left for stateToCopy.
+		// A switch is under way, and writes its states to both ledgers itself. stateToCopy handles only the state in which a switch has
+		// ended.
 		return next, false, false
 	case !d.HasOwnState(d.mirror, c):
 		// This ledger doesn't list the wave yet. The wave must first inherit its mirror's state in this ledger.
 		return next, false, false
 	case own.Seq == 0 && theirs.Seq == 0:
-		// Neither ledger has a state. The initial state says that the clients are on the first cluster of the configuration, and goes into
-		// that cluster's ledger. Only the whole mirror gets this state, because waves inherit theirs. If the clients had already moved, the
-		// initial state would send them back to old data. So the second ledger must have been read recently, and there must be no sign of a
-		// move.
+		// Neither ledger has a switch state, so one must be created. It says that the clients are on the first cluster of the
+		// configuration, and goes into that cluster's ledger. Waves get none, because they inherit their mirror's state.
+		//
+		// If the clients had already moved, this state would send them back to old data. So store it only if the other cluster's ledger has
+		// been read recently, and nothing suggests a failover or a lost ledger.
 		next.Switch = sites.InitialState()
 		getsFirstState := d.mirror == d.Whole && c == sites.First
 		return next, getsFirstState && d.Halves[sites.Second].View.Fresh() && d.noSignOfMove(), false
@@ -138,8 +148,8 @@ func (d *driver) stateToCopy(c sites.Cluster) (next ledger.Switch, due, seemsLos
 	return next, due, s.Behind(c)
 }
 
-// noSignOfMove reports whether the clients can be assumed to be on the first cluster. It returns false if they may have left that cluster
-// although neither ledger has a switch state.
+// noSignOfMove reports whether the clients can be assumed to be on the cluster on which they began. It is called when neither ledger has a
+// switch state. The clients may have moved all the same, if a ledger was lost or an operator has failed the mirror over.
 func (d *driver) noSignOfMove() bool {
 	var copies []*ledger.Partition
 	for _, name := range *d.allNames.Load() {

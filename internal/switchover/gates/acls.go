@@ -69,8 +69,8 @@ func (s *checker) checkRights(ctx context.Context, f *findings) {
 	}
 }
 
-// checkWithoutAuthorizer handles a destination that has no authorizer. If the source's ACLs forbid nothing on the resources that the mirror
-// selects, the gate only warns.
+// checkWithoutAuthorizer handles a destination that has no authorizer, and so allows everything. If the source's ACLs forbid something on
+// the resources that the mirror selects, users would gain rights, and the gate refuses the switch. Otherwise the gate only warns.
 func (s *checker) checkWithoutAuthorizer(ctx context.Context, f *findings) error {
 	gains, err := s.Comparer.Gains(ctx, topicsOf(s.parts))
 	f.addRights(gains)
@@ -99,8 +99,8 @@ func (f *findings) addRights(found []problem.Problem) {
 	}
 }
 
-// RightsOnReturn returns the gate that checks whether users would gain rights if the clients switched back to the source without a mirror
-// in that direction. gains compares the clusters' ACLs for the mirrored topics.
+// RightsOnReturn returns the gate that checks whether users would gain rights by a switch back to the source. It is used if no mirror
+// copies from the destination back to the source. The function gains compares the clusters' ACLs for the mirrored topics.
 func RightsOnReturn(
 	ctx context.Context,
 	parts []*ledger.Partition,
@@ -117,8 +117,9 @@ func RightsOnReturn(
 	return runConcurrently(ctx, []check{{needs.GateRights, run}})[0].gate()
 }
 
-// checkMissingACLs reports the source's ACLs that are missing on the destination. That includes the ACLs that the mirror withholds until a
-// failover. Those ACLs would arrive after the first producers, and an authorization error is fatal for a producer.
+// checkMissingACLs reports the source's ACLs that are missing on the destination. That includes the ACLs that allow writes, which the
+// mirror normally copies only at a failover. In a switch, the producers would reach the destination before those ACLs, and an authorization
+// error is fatal for a producer.
 func (s *checker) checkMissingACLs(ctx context.Context, f *findings, dstACLs map[string]bool) error {
 	diff, err := s.ACLs(ctx, s.Mirror)
 	if err != nil {

@@ -11,9 +11,10 @@ import (
 // warnCatchUpSeconds is a threshold for the time that the mirror needs to catch up. The gate warns if that time is at least this long.
 const warnCatchUpSeconds = 1
 
-// checkBacklog rates the mirror's lag by its size in bytes and by the rate of copying. far lists the partitions that are many offsets
-// behind. keepsUp means that all of those partitions were at the source's end a short while ago. The switch itself decides whether the time
-// to catch up fits into the allowed pause.
+// checkBacklog rates the mirror's lag by its size in bytes and by the rate of copying. The argument far lists the partitions that are many
+// offsets behind. keepsUp means that each of them had caught up with the source a short while ago.
+//
+// This gate doesn't check whether the time to catch up fits into the allowed pause. The switch does that.
 func (s *checker) checkBacklog(f *findings, far []string, keepsUp bool) {
 	b := s.progress.Backlog
 	f.BehindBytes = b.Bytes

@@ -13,11 +13,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 )
 
-// Several gates each read a part of what the clusters support, such as API versions and broker configs. When all these gates have finished,
-// package needs compares the clients' needs with the result.
+// This file checks whether the clusters support what the clients need, such as API versions and broker configs. Several gates each read a
+// part of what the clusters support. When all of them have finished, [needs.Judge] makes the comparison.
 
-// ClientNeeds is the gates' access to what the fronts have observed clients using, such as API versions and logins. Through it, the gates
-// also store what both clusters support, for later use in the verdict.
+// ClientNeeds is the interface through which the gates learn what the clients need, such as API versions and logins. The fronts collect
+// these needs from the clients' requests. Through the same interface, the gates store what both clusters support, for later use in the
+// verdict.
 type ClientNeeds interface {
 	Input(mirror string) needs.Input
 	SetOffers(mirror string, o needs.Offers)
@@ -51,15 +52,15 @@ func (s *checker) checkSettings(ctx context.Context, f *findings) {
 	f.okText = s.offers.SettingsSummary()
 }
 
-// configReusePerTopic limits how long periodic checks reuse the topics' configs, which keeps these checks cheap. The limit is this duration
-// times the number of topics. A check that an operator requests always reads the configs again, because the operator may just have changed
-// one.
+// configReusePerTopic saves the background runs of the gates from reading all topic configs each time. Such a run reuses the configs until
+// their age is this duration times the number of topics. A run that an operator requests always reads the configs again, because the
+// operator may just have changed one.
 const configReusePerTopic = 30 * time.Millisecond
 
 func (s *checker) checkSafety(ctx context.Context, f *findings) {
 	f.okText = "the destination keeps the records as safely as the source does"
-	// k has the topic configs that decide how safely the destination keeps records, as an earlier check has read them. It is nil if no
-	// check has read them yet.
+	// k is the result of an earlier check, or nil if there was none. It has the topic configs that decide how safely the destination keeps
+	// records.
 	k := s.known.Destination.Durability
 	readBefore := k != nil && s.known.Source.Durability != nil
 	if s.Periodic && readBefore && time.Since(k.At) < configReusePerTopic*time.Duration(len(k.Topics)) {

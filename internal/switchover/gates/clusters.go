@@ -26,8 +26,10 @@ type cluster struct {
 	adm  *kadm.Client
 
 	// The first round of gates, which probes both clusters, sets these fields.
-	meta  kadm.Metadata
-	offer *needs.Offer // what the cluster supports; later gates fill in the rest, each field by only one gate
+	meta kadm.Metadata
+	// offer describes what the cluster supports. The first round sets some of its fields, and the later gates set the others. No two gates
+	// set the same field.
+	offer *needs.Offer
 
 	configs      ctxsync.Once[map[string]needs.Setting]
 	activeGroups ctxsync.Once[[]groupmove.Group]

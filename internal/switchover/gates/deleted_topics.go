@@ -48,9 +48,11 @@ func (s *checker) checkDeletedTopics(f *findings) {
 		after := s.Config.Topics.DeleteAfter.Std()
 		k := kind{again: o.Recreated, lost: o.Cause == deletenote.Disaster}
 
-		// follows means that the switch deletes the copy too, which requires topics.delete_after. The switch does so if that delay is over,
-		// or if a client has deleted the topic through a front. k.lost means that many topics have vanished from the source at once. That
-		// may be an accident, so the copy is kept as possibly the last one.
+		// Decide whether the switch deletes the topic's copy too (k.follows). That requires the setting topics.delete_after. In addition,
+		// either the configured time must have passed, or a client must have deleted the topic through a front.
+		//
+		// If many topics have vanished from the source at once (k.lost), the copy is always kept. That may be an accident, and the copy may
+		// be all that is left.
 		mayFollow := after > 0 && !k.lost
 		k.follows = mayFollow && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
 		by[k] = append(by[k], topic)
@@ -58,7 +60,9 @@ func (s *checker) checkDeletedTopics(f *findings) {
 			f.replaced = append(f.replaced, topic)
 		}
 	}
-	if len(unrecorded) > 0 { // the switch would otherwise notice the new topic only while clients wait
+	if len(unrecorded) > 0 {
+		// The source has re-created these topics, but the ledger doesn't show that yet. Refuse for now, or the switch would notice it only
+		// while clients wait.
 		f.refuseForNow("the source has just created "+some("topic", unrecorded)+" again", "check again in a moment")
 	}
 	for _, k := range []kind{{lost: true}, {lost: true, again: true}, {}, {again: true}, {follows: true}, {follows: true, again: true}} {

@@ -12,12 +12,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// shortFill is how long a switch is prepared to wait for unfinished fills. If the fills would take longer on idle brokers, the switch is
-// refused.
+// shortFill is how long a switch is prepared to wait for unfinished fills. If their estimated duration is longer, the switch is refused.
+// The estimate assumes idle brokers.
 const shortFill = 2 * time.Minute
 
-// SameOffsets returns the gate that checks whether the topics of a mirror with same_offsets can later be detached without a change of their
-// offsets. Before the switch, a topic that fails the check can still be copied again.
+// SameOffsets returns the gate for a mirror with same_offsets. The gate checks whether the topics can later be detached without a change of
+// their offsets. Wrong offsets are repaired by copying the topic again, which is possible only while the clients are still on the source.
 func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 	var filling, unfilled, awaitingRoom, behind, lowOnRoom []string
 	var left, most int64

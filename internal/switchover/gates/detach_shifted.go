@@ -5,8 +5,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// warnOfShiftedOffsets warns of the partitions whose offsets in the destination's brokers no longer equal the source's offsets. That is no
-// reason to refuse the switch, because a switch changes no offset that clients see, and a detach adjusts the groups' offsets.
+// warnOfShiftedOffsets warns of the partitions whose records have higher offsets in the destination's brokers than on the source. Clients
+// would see these offsets after a detach, so offsets that they store outside Kafka would become wrong. The switch is not refused, because a
+// switch changes no offset that clients see, and a detach adjusts the groups' offsets.
 func (f *findings) warnOfShiftedOffsets(view *ledger.View, mirror string) {
 	var names []string
 	for _, p := range view.All() {

@@ -50,9 +50,11 @@ type Options struct {
 	Comparer  Comparer
 	// Orphan returns the ledger's entry about a topic that the source has deleted, or nil for any other topic. The field may be nil.
 	Orphan func(topic string) *deletenote.Deletion
-	// Unfenced means that the clients have left the destination without a planned switch, so its topics may need an operator's failback.
+	// Unfenced means that the clients used the destination earlier, and left it without a planned switch. Its topics may then have diverged
+	// records, and are mirrored again only after an operator's failback.
 	Unfenced bool
-	// TwoSites means that the installation is at two sites. Group members then take over seats on the destination, which Seats lists.
+	// TwoSites means that the installation is at two sites. Group members then take over seats on the destination. The field Seats lists
+	// these seats.
 	TwoSites bool
 	Seats    seatnote.Reader
 	// ACLs compares the mirror's ACLs on both clusters.
@@ -78,8 +80,10 @@ type checker struct {
 	orphans  map[string]*deletenote.Deletion
 	entries  map[string]*ledger.Partition // the elements of parts, by partition name
 	refused  map[string]string            // for each topic that the mirror refuses, the reason
-	retired  map[string]bool              // the refused topics that were deleted on the destination after a failover
-	retried  map[string]bool              // the topics that the mirror could not examine because of a temporary error
+	// retired has the topics that are no longer mirrored, because their copy was deleted on the destination after a failover. They are in
+	// the map refused too.
+	retired map[string]bool
+	retried map[string]bool // the topics that the mirror could not examine because of a temporary error
 }
 
 // Run runs the gates, and returns their results in a fixed order. If a cluster does not respond, Run returns only the two gates that probe
@@ -188,8 +192,9 @@ func (f *findings) warn(cause, remedy string) {
 	f.warnings = append(f.warnings, problem.Problem{Cause: cause, Remedy: remedy})
 }
 
-// requestFailed adds a warning that something is unknown because a request has failed. The remedy usually suggests granting a right. It is
-// replaced after a timeout or a failed connection, where a right would not help.
+// requestFailed adds a warning that something is unknown because a request has failed. The given remedy usually suggests granting a right,
+// which would not help after a timeout or a failed connection. In these cases, the warning advises checking again, or running `lockstep
+// check`.
 func (f *findings) requestFailed(what string, err error, remedy string) {
 	if f.timedOut() || kconn.Name(err) == "timeout" || errors.Is(err, kerr.RequestTimedOut) {
 		f.notKnown(what, fmt.Sprintf("it is not known %s, because the brokers did not answer within %v", what, roundTimeout),

@@ -134,8 +134,8 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 	dstActive, _ := s.activeGroups(ctx, s.dst) // checkMembers reports the error
 	copies := map[partkey.Key]*groupreport.Copies{}
 	copied := func(name string, o kadm.Offset) bool {
-		// copied reports whether Lockstep itself has committed the group's offset on the destination. The switch can set such an offset
-		// back.
+		// copied reports whether the group's offset on the destination was committed by Lockstep, not by a client. If such an offset is too
+		// high, the switch rewinds it.
 		k := partkey.Of(o.Topic, o.Partition)
 		if _, read := copies[k]; !read {
 			copies[k] = groupreport.ReadCopies(s.Ledger, o.Topic, o.Partition)
@@ -160,7 +160,7 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 			}
 			h, committedOnDst := dstOffsets[name].Lookup(o.Topic, o.Partition)
 			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
-			// in a partition that is not mirrored, Lockstep never sets the group's offset back
+			// Only mirrored partitions are compared below, because Lockstep never rewinds a group's offset in any other partition.
 			_, mirrored := starts.Lookup(o.Topic, o.Partition)
 
 			// The destination has no offset for the group, or a lower offset than the source, so the switch must still commit one. The
@@ -189,7 +189,8 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 		case skipped > 0:
 			skipping.add(name, skipped)
 		case behind && groupmove.ContainsGroup(dstActive, name) && !groupmove.ContainsGroup(reading, name):
-			// checkMembers reports the groups that have members on both clusters
+			// The group has members only on the destination, and they block the commit of the source's offsets. A group with members on
+			// both clusters is left to checkMembers.
 			blocked = append(blocked, quoted(name))
 		case lacks:
 			absent = append(absent, quoted(name))

@@ -69,9 +69,11 @@ func (s *checker) shareStarts(
 	return dstStarts, srcStarts
 }
 
-// dropUnstarted removes the source's share-partition start offsets that need no comparison. A start of -1 means that the group has not
-// begun to read the partition. If such a group begins at the log's end (share.auto.offset.reset), the mirror sets that end as the group's
-// start on the destination. So a -1 is kept only while the mirror has yet to do that.
+// dropUnstarted removes from srcStarts the start offsets that need not be compared with the destination's. It removes only offsets of -1,
+// which mean that the share group has not begun to read the partition.
+//
+// A -1 is kept if the group begins at the log's end (share.auto.offset.reset), and has no start offset on the destination. The mirror must
+// then still set that offset.
 func (s *checker) dropUnstarted(ctx context.Context, f *findings, dstStarts, srcStarts groupmove.Offsets) {
 	failed := map[string]error{}
 	for name, starts := range srcStarts {

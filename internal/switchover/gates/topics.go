@@ -31,15 +31,15 @@ func (s *checker) index() {
 		s.entries[partitionName(p.Topic, p.Partition)] = p
 	}
 	for _, t := range s.Topics {
-		// A temporary error may already be over, and doesn't halt partitions that are being copied. Each partition is checked by its own
-		// state instead.
+		// The mirror has had a temporary error with this topic. The error may already be over, and doesn't halt partitions that are being
+		// copied. So don't mark the whole topic as refused, and let each partition's own state decide.
 		if t.Mirror == s.Mirror && t.Passing {
 			s.retried[t.Topic] = true
 			continue
 		}
-		// A topic that the source has re-created doesn't count as refused. The gates use the ledger's entry about the deletion instead, and
-		// a switch waits for that entry. Every instance refuses a re-created topic at once, but only the instance that mirrors the topic
-		// writes the entry.
+		// Remember the topics that the mirror refuses to copy, except those that the source has deleted and re-created (Replaced). For
+		// those, the gates use the ledger entry that records the deletion, and a switch waits until that entry exists. The entry can lag
+		// behind the refusal, because only the instance that mirrors the topic writes it.
 		if t.Mirror == s.Mirror && t.State == string(epoch.StateFailed) && !t.Replaced {
 			s.refused[t.Topic] = t.Text
 		}
@@ -59,20 +59,21 @@ func (s *checker) isNewPartition(topic string, partition int32) bool {
 	}
 	r := p.Record
 	if s.sourceTopicDeleted(r) {
-		// the ledger entry belongs to an earlier topic of that name, so the switch would move the earlier topic
+		// The partition is not new: its ledger entry and its copy belong to a deleted topic of the same name. A switch would move the
+		// clients to that old copy.
 		return false
 	}
 
-	// r is the partition's state in the ledger. A partition is still new in its first state, LOG_ALIGNMENT, unless it has an error or has
-	// received a command such as a failback. Lineage is the id that Lockstep gives to a log which it begins itself. A log without this id
-	// had records before it was mirrored. Those records may have to be truncated, so such a partition does not count as new.
+	// A partition with a ledger entry r is still new while it is in its first state, LOG_ALIGNMENT. It must have no error, and no command
+	// such as a failback. Its log must also have been empty when mirroring began, which a non-empty r.Lineage shows. Otherwise the log has
+	// older records that may have to be truncated first.
 	aligningAsCopy := r != nil && r.State == epoch.StateLogAlignment && r.Lineage != ""
 	return aligningAsCopy && r.Error == "" && p.Command == nil
 }
 
-// mayNeedFailback reports whether the mirror has yet to find out if it may copy into a topic that the destination already has. If clients
-// have left the destination without a planned switch (Unfenced), the topic may have diverged records, and then needs an operator's
-// failback. A switch would find that out only while clients wait.
+// mayNeedFailback reports whether a topic may turn out to need an operator's failback. That is possible if clients have left the
+// destination without a planned switch, because the topic there may have diverged records. The result is true only until the mirror has
+// examined the topic. A switch that began before then would discover the problem only while clients wait.
 func (s *checker) mayNeedFailback(topic string) bool {
 	judged := slices.ContainsFunc(s.Topics, func(t control.UnmirroredTopic) bool { return t.Mirror == s.Mirror && t.Topic == topic })
 	if !s.Unfenced || judged {
@@ -83,9 +84,10 @@ func (s *checker) mayNeedFailback(topic string) bool {
 	return s.entries[partitionName(topic, 0)] == nil && s.dst.meta.Topics.Has(topic)
 }
 
-// sourceTopicDeleted reports whether a partition is FAILED because the source has deleted its topic. It is also true if the source has
-// re-created the topic, so that the partition is about to fail. The mirror notices the deletion when it next lists the topics, and the
-// gates then warn of it. r is the partition's state in the ledger, or nil if that can't be read.
+// sourceTopicDeleted reports whether the source has deleted a partition's topic, although the mirror has not recorded the deletion yet.
+// Either the partition is FAILED already, or the source has re-created the topic and the partition is about to fail. The mirror records the
+// deletion when it next lists the topics, and checkDeletedTopics then warns of it. r is the partition's state in the ledger, or nil if that
+// can't be read.
 func (s *checker) sourceTopicDeleted(r *ledger.PartitionState) bool {
 	switch {
 	case r == nil || r.State == epoch.StateStopped:
@@ -106,8 +108,8 @@ func (s *checker) sourceTopicDeleted(r *ledger.PartitionState) bool {
 	return !id.IsZero() && !r.SourceTopicID.IsZero() && id != r.SourceTopicID
 }
 
-// maxNewPartitions is the highest number of new partitions that a switch sets up while clients wait. Right after a switch, all partitions
-// are new to the mirror in the opposite direction.
+// maxNewPartitions is the highest number of not yet mirrored partitions that a switch sets up while clients wait. With more, the switch is
+// refused for now. That can happen right after a switch, when the mirror in the opposite direction has set up no partition yet.
 const maxNewPartitions = 100
 
 // forceRemedy is the remedy for partitions that a switch can't copy completely.
@@ -156,8 +158,8 @@ func (s *checker) checkPartitions(_ context.Context, f *findings) {
 			plural.Of(len(newPartitions), "new partition"), all)
 	}
 
-	// The gate refuses the switch for now if clients would have to wait for too many new partitions. It also refuses if the ledger has no
-	// partition of the mirror yet, because nothing then shows that the mirror works.
+	// The switch sets up the partitions that are not mirrored yet while clients wait. So the gate refuses for now if there are too many of
+	// them. It also refuses if the ledger has no partition of the mirror yet, because nothing then shows that the mirror works.
 	allAreNew := len(newPartitions) > 0 && len(s.parts) == 0
 	if len(newPartitions) > maxNewPartitions || allAreNew {
 		byProblem[partitionProblem{state: "being set up", transient: true}] = newPartitions
@@ -261,8 +263,9 @@ func (s *checker) willFailBack(p *ledger.Partition, r *ledger.PartitionState) bo
 		return true // The instance that mirrors the partition has accepted a failback.
 	}
 
-	// Restarts is true if a switch has failed the partition over, but the clients are on the source and the source has all records. That
-	// happens when a switch is given up. Lockstep then begins the failback itself. Error is set if the last failback was refused.
+	// A switch that was given up can leave a partition STOPPED, although the clients are on the source and the source has all records.
+	// s.Restarts reports such a case, in which Lockstep begins the failback itself. That doesn't count if the last failback was refused,
+	// which r.Error shows.
 	return s.Restarts != nil && s.Restarts(p) && r.Error == ""
 }
 
@@ -313,7 +316,9 @@ func (s *checker) checkLag(ctx context.Context, f *findings) {
 			continue
 		}
 		n, by := lagOf(p, end.Offset)
-		if n > 0 || by == fromCheckpoint { // an upper bound of 0 is exact, so it doesn't make the total less exact
+		if n > 0 || by == fromCheckpoint {
+			// basis tracks the least exact lag in the total. A lag that is only an upper bound is ignored for this if it is 0, because the
+			// true lag is then 0 too.
 			basis = max(basis, by)
 		}
 		total += n
@@ -355,7 +360,8 @@ type lagBasis uint8
 const (
 	fromOwnCopying lagBasis = iota // this instance mirrors the partition, and knows its exact position
 	fromCheckpoint
-	fromSpanStart // the ledger has no copy position since the copying began, so the lag is an upper bound
+	// No position of the copy has been stored yet. The lag is measured from where the copying began, and so is an upper bound.
+	fromSpanStart
 )
 
 func (b lagBasis) describe(offsets int64) string {
@@ -369,7 +375,8 @@ func (b lagBasis) describe(offsets int64) string {
 	return "the mirror is at most " + amount + " behind, going by where its copying began"
 }
 
-// lagOf returns by how many offsets a partition's copy is behind the source's end, and how exact that number is.
+// lagOf returns by how many offsets a partition's copy is behind the source's end. It also returns which information the number was
+// computed from, because some sources of information are less exact.
 func lagOf(p *ledger.Partition, end int64) (offsets int64, _ lagBasis) {
 	if t := p.Tail(); t.Known {
 		return max(end-t.Position, 0), fromOwnCopying
@@ -386,8 +393,9 @@ func lagOf(p *ledger.Partition, end int64) (offsets int64, _ lagBasis) {
 	return max(end-cp.Position, 0), fromCheckpoint
 }
 
-// copiedAtLeast returns an offset up to which the copy is certainly complete, for use when the ledger has no copy position. The records
-// that the log had before mirroring began, as after a switch, count as copied.
+// copiedAtLeast returns an offset up to which the copy l is certainly complete, for use when the ledger has no copy position. It is the
+// offset at which the current mirroring began. The destination may have older records, for example from before a switch, and these count as
+// copied.
 func copiedAtLeast(l *epoch.Log) int64 {
 	open := l.Open()
 	if open == nil {

@@ -31,8 +31,8 @@ func (f *findings) notKnown(unknown, cause, remedy string) {
 	f.warnings = append(f.warnings, problem.Problem{Unknown: unknown, Cause: cause, Remedy: remedy})
 }
 
-// addComparison adds the result of a comparison of the clusters to the findings. If err is set, the argument what completes the warning "it
-// is not known …".
+// addComparison adds the result of a comparison of the clusters to the findings. If err is set, it also adds a warning that begins "it is
+// not known" and continues with the first argument.
 func (f *findings) addComparison(what string, r needs.Comparison, err error) {
 	f.okText = r.OKText
 	for _, p := range r.Found {
@@ -60,8 +60,8 @@ func (s *checker) checkUsers(ctx context.Context, f *findings) {
 		// Every listener swaps logins. The instances test those logins at the destination themselves, so it doesn't matter that no client
 		// was seen.
 	case s.Config.Source.SASL.Mechanism != "" || len(s.known.Routes) > 0:
-		// Clients probably log in, because Lockstep itself needs SASL at the source, or because some listener swaps logins or has a port of
-		// its own.
+		// Clients probably log in. Either Lockstep itself needs SASL at the source, or some listener is configured for clients' logins: it
+		// swaps them, or connects to another broker port than Lockstep does.
 		f.notKnown(needs.UnknownLogins,
 			"it is not known whether the destination accepts the clients' logins, because no front has seen one",
 			"run the clients through the front before the switch")

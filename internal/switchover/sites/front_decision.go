@@ -2,12 +2,13 @@ package sites
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// A front obeys the ledger of the cluster to which it passes clients, unless the other ledger has a later decision. The front is registered
-// in the ledger that it obeys, so a planned switch must wait for it (W6). The loss of the other site doesn't affect the clients.
+// This file decides to which cluster a front passes clients. Each cluster's ledger has a switch state. A front acts on the state in the
+// ledger of the cluster that it serves, unless the other ledger has a more recent state. So the loss of the other site doesn't affect the
+// clients. The front is registered in the ledger that it acts on, so a planned switch must wait for it (W6).
 //
-// A front can't distinguish a lost site from a broken link, and behind a broken link the clients may have failed over. So a front opens
-// without the other ledger only if its own cluster has been in use without a break. Otherwise a site whose power returns before its link
-// would draw the clients back to old data (W24).
+// If the other ledger can't be read, the other site may be lost, or only the link may be broken. In the second case, the clients may have
+// failed over to that site. So the front then serves its cluster only if that cluster has had clients recently. Otherwise a site whose
+// power returns before its link would serve old data to the clients (W24).
 
 // ShutReason is the message that explains why a front passes clients to neither cluster.
 type ShutReason string
@@ -38,9 +39,9 @@ type ClusterFacts struct {
 type Facts struct {
 	States   States
 	Clusters [2]ClusterFacts
-	// SourceOverride is set if an operator, or a file from the instance's previous process, has stated that the clients are on the first
-	// cluster. The front relies on that statement until the installation's only ledger has been read. The value is what the front adds to
-	// the leader epochs.
+	// SourceOverride lets a front pass clients to the source before the ledger has been read. It is only for installations whose source has
+	// no ledger. It is set if an operator, or a file from the instance's previous process, has stated that the clients are on the source.
+	// Its value is added to the leader epochs that clients see, and becomes Decision.Raise.
 	SourceOverride *int32
 }
 
@@ -53,9 +54,11 @@ type Decision struct {
 	Raise int32
 	// By is the cluster whose ledger the front obeys, and Seq is the sequence number of the state in that ledger. By differs from At while
 	// a `switch --lost` moves the clients to By.
-	By            Cluster
-	Seq           int64
-	WithoutLedger bool // the front obeys no ledger, and is open because of SourceOverride
+	By  Cluster
+	Seq int64
+	// WithoutLedger means that the front passes clients to the source without the ledger, because an operator or a local file has stated
+	// that they are there.
+	WithoutLedger bool
 }
 
 // Decide returns what a front must do if both clusters have a ledger.
@@ -81,10 +84,12 @@ func Decide(f Facts) Decision {
 		// prepared for them.
 		return Decision{At: at, Shut: Undecided}
 	case !cluster.Registered:
-		// A planned switch would not wait for this front, and both clusters could take writes (W6).
+		// The front is not registered in this cluster's ledger yet. So a planned switch would not wait for it, and both clusters could take
+		// writes (W6).
 		return Decision{At: at, Shut: Unregistered}
 	case !f.Clusters[at.Other()].Fresh && !cluster.UsedLately:
-		// The clients may have failed over meanwhile, and would be drawn back to old data (W24).
+		// The other ledger can't be read, and this cluster has had no clients recently. The clients may have failed over to the other
+		// cluster, and serving them here would give them old data (W24).
 		return Decision{At: at, Shut: CutOff}
 	}
 	return f.obey(at, s.Raise(at))
@@ -96,7 +101,8 @@ func DecideAlone(f Facts) Decision {
 	case site.Ready && site.Registered:
 		return f.obey(Second, f.States[Second].Raise)
 	case f.SourceOverride != nil && at == First && f.States[Second].Settled():
-		// The front can't obey the ledger yet, and nothing that it has read in the ledger contradicts SourceOverride.
+		// The ledger has not been read completely, or the front is not registered in it yet. But an operator or a local file has stated
+		// that the clients are on the source, and nothing that was read so far contradicts that.
 		return Decision{At: First, Raise: *f.SourceOverride, WithoutLedger: true}
 	case site.Ready:
 		return Decision{At: at, Shut: Unregistered}
@@ -110,15 +116,16 @@ func (f Facts) obey(by Cluster, raise int32) Decision {
 	st := f.States[by]
 	c := Decision{At: f.States.ClientsPer(by), Step: st.Step, Lost: st.Lost, Raise: raise, By: by, Seq: st.Seq}
 	if !st.Passes(f.Clusters[by].Fresh) {
-		// A front also makes requests wait if it has read ARMED and has not been able to read the ledger recently. The switch may have
-		// reached FENCED by now.
+		// The state may be ARMED, but outdated, because this instance has not reached the ledger recently. The switch may be FENCED by now,
+		// so make requests wait as in FENCED.
 		c.Step = max(c.Step, epoch.SwitchFenced)
 	}
 	return c
 }
 
-// chooseInDispute chooses the ledger to obey when the ledgers disagree and neither has the later state. If only one ledger can be read, the
-// front follows the operator's `switch --lost` in that ledger. Otherwise the rules keep the clients where they are.
+// chooseInDispute chooses which cluster's ledger a front acts on, when the two ledgers disagree and it is not known which is more recent.
+// That happens after a `switch --lost` at each site. If only one ledger can be read, that ledger is chosen. Otherwise the choice keeps the
+// clients where they are.
 func (f Facts) chooseInDispute() (c Cluster, ok bool) {
 	for _, decides := range []func(own, other ClusterFacts) bool{
 		// Only this cluster's ledger can be read.

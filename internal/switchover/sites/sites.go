@@ -1,12 +1,13 @@
 // Package sites decides which cluster the clients use in an installation at two sites. It does no I/O.
 //
-// Each of the two clusters has a ledger with an [epoch.Switch], in which that cluster is the destination. A switch stores each state first
-// in the ledger of the cluster that the clients move to, and then copies the state to the other ledger. A planned switch can't continue
-// without those copies. A `switch --lost` continues without them. The code calls it a claim, because the operator declares that the other
-// cluster is lost.
+// Each of the two clusters has a ledger, which stores the state of the switch (an [epoch.Switch]). Each ledger calls its own cluster the
+// destination. A switch stores each state first in the ledger of the cluster that the clients move to, and then copies the state to the
+// other ledger. A planned switch can't continue without those copies. A `switch --lost` continues without them. The code calls it a claim,
+// because the operator declares that the other cluster is lost.
 //
-// Each state contains the newest sequence number of the other ledger that its writer had read (LeaderSeq). So two states always show which
-// of them is later, however long ago they were read. The only exception is two claims that were made without knowledge of each other.
+// Each ledger numbers its states. An instance that writes a state also stores the last number that it has read in the other ledger
+// (LeaderSeq). So two states always show which of them is more recent, however long ago they were read. The only exception is two claims
+// that were made without knowledge of each other.
 package sites
 
 import "github.com/lockstep-kafka/lockstep/epoch"
@@ -30,7 +31,7 @@ func (c Cluster) Side() epoch.Side { return epoch.Side(c) }
 // clients use, and which state to store next. A ledger that has not been read counts as empty.
 type States [2]epoch.Switch
 
-// hasSeenOther reports whether the instance that wrote the state in c's ledger had read the other ledger's current state.
+// hasSeenOther reports whether the switch state in c's ledger was written with knowledge of the switch state that the other ledger has now.
 func (s States) hasSeenOther(c Cluster) bool { return s[c].LeaderSeq >= s[c.Other()].Seq }
 
 // hasUnseenClaim reports whether c's ledger has a `switch --lost` that the other ledger has not recorded.
@@ -40,7 +41,7 @@ func (s States) hasUnseenClaim(c Cluster) bool { return s[c].Claim > s[c.Other()
 // either the read is outdated, or c's ledger has been lost.
 func (s States) Behind(c Cluster) bool { return s[c].Seq < s[c.Other()].LeaderSeq }
 
-// ClientsPer returns the cluster that the clients use according to c's ledger alone.
+// ClientsPer returns the cluster that the clients use, going only by the switch state in the given cluster's ledger.
 func (s States) ClientsPer(c Cluster) Cluster {
 	if s[c].Side == epoch.SideDestination {
 		return c
@@ -48,14 +49,15 @@ func (s States) ClientsPer(c Cluster) Cluster {
 	return c.Other()
 }
 
-// Later returns the cluster whose ledger has the later state, which is the state that applies. ok is false if the ledgers disagree and
-// neither state is later.
+// Later returns the cluster whose ledger has the more recent switch state. That state is the one that applies. ok is false if the ledgers
+// disagree, and it can't be determined which state is more recent.
 func (s States) Later() (c Cluster, ok bool) {
 	// The first rule that fits one of the clusters decides (W25).
 	for _, later := range []func(Cluster) bool{
 		// The writer of c's state had read the other ledger's state.
 		s.hasSeenOther,
-		// c's state is an original, and the other ledger's state is only a copy.
+		// A switch writes each state to one ledger, and then repeats it in the other with Leader set. Here c's ledger has a state of the
+		// first kind, and the other ledger only a repeated one.
 		func(c Cluster) bool { return s[c].Leader == "" && s[c.Other()].Leader != "" },
 		// Only c's ledger has a `switch --lost` that the other ledger has not recorded.
 		func(c Cluster) bool { return s.hasUnseenClaim(c) && !s.hasUnseenClaim(c.Other()) },
@@ -73,8 +75,8 @@ func (s States) Later() (c Cluster, ok bool) {
 	return 0, false
 }
 
-// MayHaveClients reports whether clients may be on cluster c. c's own ledger must say that they are, and the other ledger must not be known
-// to have a later state.
+// MayHaveClients reports whether clients may be on cluster c. The result is true if the switch state in c's own ledger says that they are,
+// unless the other ledger's state is known to be more recent.
 func (s States) MayHaveClients(c Cluster) bool {
 	later, ordered := s.Later()
 	if s[c].Seq <= 0 || s.ClientsPer(c) != c {
@@ -83,36 +85,37 @@ func (s States) MayHaveClients(c Cluster) bool {
 	return !ordered || later == c
 }
 
-// Covers reports whether a mirror's state in one ledger also applies to a wave that only the other ledger has split off. own is the
-// mirror's state in the ledger without the wave. mirror and wave are the states in the other ledger.
+// Covers reports whether a wave may share its mirror's switch state in ledger A, when the wave has a state of its own only in ledger B. The
+// first argument is the mirror's state in A. The other two are the mirror's and the wave's states in B.
 //
-// If mirror and wave have the clients on different clusters, the wave was switched separately, and the ledger of own has lost that switch.
-// The exception is a `switch --lost`, which moves all waves. The other ledger copies such a switch for the mirror and for the wave in
-// separate writes, so the two states can differ for a moment.
+// If the two states in B have the clients on different clusters, the wave was switched separately, and A has lost that switch. The result
+// is then false. The exception is a `switch --lost` in A, which moves all waves. B copies such a switch for the mirror and for the wave in
+// separate writes, so its two states can differ for a moment.
 func Covers(own, mirror, wave epoch.Switch) bool {
 	return wave.Side == mirror.Side || own.Claim > min(mirror.LeaderSeq, wave.LeaderSeq)
 }
 
-// InitialState returns the first state of the first cluster's ledger. Once the second ledger has a copy of this state, an empty ledger
-// shows that its cluster has been replaced.
+// InitialState returns the switch state of a new installation, for the ledger of the cluster on which the clients begin. The state is then
+// copied to the other ledger, so that both ledgers have one. If a ledger is found empty later, its cluster must have been replaced.
 func InitialState() epoch.Switch { return epoch.Switch{Seq: 1, Side: epoch.SideDestination} }
 
 // Agreed reports whether both ledgers say that the clients are on c, and that no switch is under way.
 func (s States) Agreed(c Cluster) bool {
 	if _, ordered := s.Later(); !ordered {
-		return false // Neither ledger has the later state, so the clients' location is in dispute.
+		return false // The ledgers disagree about where the clients are, and it can't be determined which is more recent.
 	}
 
 	settled := s[c].Settled() && s[c.Other()].Settled()
 	return settled && s.ClientsPer(c) == c && s.ClientsPer(c.Other()) == c
 }
 
-// Arm returns the first state of a planned switch to the cluster to, for that cluster's ledger. Both ledgers must agree that the clients
-// are on the other cluster.
+// Arm returns the state ARMED, which begins a planned switch to the given cluster. The state is to be stored in that cluster's ledger.
+// Beforehand, both ledgers must agree that the clients are on the cluster that the switch leaves.
 func (s States) Arm(to Cluster) epoch.Switch { return s.lead(to, s[to].Next()) }
 
-// Claim returns the first state of a `switch --lost` to the cluster to, for that cluster's ledger. If that ledger already has the clients
-// on its own cluster, the state also ends the switch. now is the time in milliseconds.
+// Claim returns the state that begins a `switch --lost` to the given cluster. The state is to be stored in that cluster's ledger. If that
+// ledger says that the clients are there already, nothing has to move, and the result has no switch under way. now is the time in
+// milliseconds.
 func (s States) Claim(to Cluster, now int64) epoch.Switch {
 	next := s.lead(to, s[to].SourceLost())
 	if s[to].Seq == 0 {
@@ -137,21 +140,24 @@ func (s States) lead(c Cluster, next epoch.Switch) epoch.Switch {
 	return next
 }
 
-// Copy returns the state that c's ledger must store to follow the other ledger. leader is the other cluster's name. Copy returns false if
-// there is nothing to copy. A copied state never moves clients to c, because only a switch prepares c's topics for them.
+// Copy returns the switch state that cluster c's ledger must store to catch up with the other ledger, or false if there is none. The
+// argument leader is the other cluster's name, which the result records as its origin. The result never moves clients to c, because only a
+// switch prepares c's topics for them.
 func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 	own := s[c]
 	theirs := s[c.Other()]
 	side := theirs.Side.Other()
 	switch later, ordered := s.Later(); {
 	case !ordered:
-		return own, false // Neither ledger has the later state, which only an operator can resolve (W25).
+		// The ledgers disagree, and it can't be determined which is more recent. Only an operator can resolve that (W25).
+		return own, false
 	case later == c:
 		return own, false // This ledger has the later state.
 	case theirs.Seq == 0:
 		return own, false // The other ledger is empty.
 	case theirs.Leader != "" && !s.Behind(c):
-		// Only a copy has a Leader. So the other ledger's state was copied from c's ledger, which still has the original or a later state.
+		// The field Leader is set, so the other ledger's state was itself taken from c's ledger. c's ledger still has that state, or a more
+		// recent one.
 		return own, false
 	}
 
@@ -159,13 +165,16 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 	initial := c == First && own.Seq == 0
 	hasClients := own.Side == epoch.SideDestination || initial
 	if side == epoch.SideDestination && (!hasClients || s.Behind(c)) {
-		// The copy would move the clients to c, or c's ledger has lost states and doesn't show where the clients were.
+		// The other ledger says that the clients are on c, but c's own ledger doesn't confirm it, or has lost entries. Only a switch may
+		// move clients to c.
 		return own, false
 	}
 
-	// The copied state moves the clients away from c. In HELD, the other cluster has all records. If c's ledger has not reached HELD, c may
-	// have diverged records, and Unfenced is set. Keep is set too, so that the partitions that have failed over so far stay STOPPED until
-	// an operator requests a failback. That failback truncates the diverged records.
+	// The new state moves the clients away from c. If c's ledger has reached HELD, the other cluster has all records. Otherwise c may have
+	// diverged records, which the field Unfenced records.
+	//
+	// In that case, the field Keep makes c's failed-over partitions stay STOPPED. Their diverged records are truncated only when an
+	// operator requests a failback.
 	if hasClients && side == epoch.SideSource {
 		own.Unfenced = own.Step != epoch.SwitchHeld
 		if own.Unfenced {
@@ -185,21 +194,25 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 }
 
 // Raise returns what a front adds to the leader epochs of the cluster in use, according to c's ledger. Clients would ignore metadata with
-// lower epochs than they have seen on the other cluster (W11). The special cases are for states from the older form of the configuration,
-// which has a separate Lockstep for each cluster. That form only ever raised the first cluster's epochs.
+// lower epochs than they have seen on the other cluster (W11).
+//
+// Normally the result is the value stored in c's ledger. But the ledgers may date from the older form of the configuration, in which each
+// cluster has a separate Lockstep. That form only ever raised the epochs of the cluster on which the clients began.
 func (s States) Raise(c Cluster) int32 {
 	own := s[c]
 	theirs := s[c.Other()]
-	// The older form never set Claim. Leader is empty in an original state, and set in a copy.
+	// These two conditions help to recognise states that were written under the older form of the configuration. That form never set the
+	// field Claim. The field Leader is set only in a state that was taken over from the other ledger.
 	ledWithoutClaim := own.Leader == "" && own.Claim == 0
 	copyOrEmpty := own.Leader != "" || own.Seq == 0
 	switch {
 	case c == Second && own.Side == epoch.SideDestination && ledWithoutClaim:
-		// The clients are on the second cluster. The older form may have stored this state, and then its Raise is meant for the first
-		// cluster.
+		// The clients are on the second cluster, and this state may date from the older form of the configuration. In that form, own.Raise
+		// applies only to the first cluster, so add nothing.
 		return 0
 	case c == First && theirs.Side == epoch.SideSource && copyOrEmpty:
-		// The second ledger has sent the clients back to the first cluster. In the older form, only the second ledger may have the Raise.
+		// According to the second cluster's ledger, the clients are back on the first cluster. The older form of the configuration may have
+		// stored the value only in that ledger, so take the higher of the two.
 		return max(own.Raise, theirs.Raise)
 	default:
 		return own.Raise

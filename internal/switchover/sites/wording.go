@@ -13,20 +13,22 @@ import (
 type Direction struct {
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
-	// Whole is the mirror's name if the mirror has waves. A rewritten command keeps its --mirror flag only if the flag names a wave, and
-	// not this mirror.
+	// Whole is the mirror's name if the mirror has waves. Messages suggest commands, and --mirror is removed from a suggested switch unless
+	// it names a wave. Whole serves to tell the mirror's own name from a wave's.
 	Whole string `json:"whole,omitempty"`
 }
 
-// roles matches "source" or "destination" after "the", or in a title. The second group matches if the word begins a configuration key, such
-// as source.bootstrap.
+// roles finds the words "source" and "destination" in a message, so that they can be replaced with the clusters' names. It matches them
+// after "the", and in short phrases such as "Source unreachable". Its second capture group is non-empty if the word begins a configuration
+// key such as source.bootstrap, which must not be replaced.
 var roles = regexp.MustCompile(`\b[Tt]he (source|destination)(?: cluster\b)?([-_.]?\w)?|\b((?i:source|destination))( unreachable| can't| not reached| takes)`)
 
-// keys matches the keys under source and destination that a configuration with named clusters has under each cluster instead.
+// keys finds configuration keys such as source.bootstrap in a message, so that they can be reworded. A configuration that names its
+// clusters has these keys under each cluster, not under source and destination.
 var keys = regexp.MustCompile(`\b(source|destination)\.(bootstrap|ledger_replication_factor)\b`)
 
-// ForLog is like Wording, but rewrites only commands and configuration keys. The sentences of a log stay the same, so that operators can
-// search for them.
+// ForLog returns the functions that adapt log messages to a configuration that names its clusters. They rewrite only suggested commands and
+// configuration keys. The sentences keep the words "source" and "destination", so that operators can search for them.
 func (w Direction) ForLog() problem.Wording {
 	return problem.Wording{Command: w.rewriteCommand, Prose: w.rewriteKeys}
 }
@@ -83,8 +85,8 @@ func (w Direction) rewriteCommand(c problem.Command) problem.Command {
 		case "--mirror":
 			i++
 
-			// An installation that names its clusters has only one mirror, so --mirror is needed only to name a wave. If the source is
-			// lost, the flag is dropped even for a wave, because such a switch moves all waves.
+			// The command is being rewritten for a configuration with the key `clusters`, which has only one mirror. So --mirror is needed
+			// only to name a wave. If the source is lost, the flag is dropped even for a wave, because such a switch moves all waves.
 			namesWave := w.Whole != "" && i < len(c) && c[i] != w.Whole
 			if namesWave && !slices.Contains(c, "--source-lost") {
 				rest = append(rest, "--mirror", c[i])

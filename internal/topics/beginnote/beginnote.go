@@ -7,9 +7,11 @@ import "github.com/lockstep-kafka/lockstep/internal/ledger"
 var (
 	// Local holds the offsets at which this cluster's copy of a topic begins.
 	Local = ledger.Declare[Point]("begin", ledger.PerTopic, "9ad428f")
-	// Remote holds the offsets at which the source's copy of one of this cluster's topics began.
+	// Remote holds the offsets at which the other cluster began to copy a topic from this cluster. A failback needs these offsets, or it
+	// would treat the records that the other cluster skipped as deleted.
 	Remote = ledger.Declare[Point]("begin-there", ledger.PerTopic, "9ad428f")
-	// Decided holds the topic selection for which a mirror's starting offsets were chosen.
+	// Decided holds the topics.include and topics.exclude that a mirror had when it applied topics.begin_at. That setting skips old records
+	// only of the topics that existed at that time. A topic that is created later, and that the same expressions select, is copied in full.
 	Decided = ledger.Declare[Selection]("begin-decided", ledger.PerMirror, "9ad428f")
 )
 
@@ -21,9 +23,9 @@ type Point struct {
 	Offsets []int64   `json:"offsets"` // the offset at which each partition's copy begins, indexed by partition
 }
 
-// Selection is a ledger note with the topics.include and topics.exclude that a mirror had when it applied topics.begin_at, the setting that
-// skips old records. It lets the mirror recognise topics that were created later, which are copied in full. Such a topic matches the
-// Selection, but has no stored starting offsets ([Point]).
+// Selection is the ledger entry that stores a mirror's topics.include and topics.exclude, as they were when the mirror applied
+// topics.begin_at. That setting skips a topic's old records, but must not apply to topics that are created later. So the mirror applies the
+// setting again only if the expressions have changed, and only to topics that the stored expressions don't select.
 type Selection struct {
 	Include []string `json:"include"`
 	Exclude []string `json:"exclude,omitempty"`

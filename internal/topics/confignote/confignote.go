@@ -1,5 +1,5 @@
-// Package confignote defines the ledger notes that let a topic get its source's configs at a failover, even if the source is lost by then.
-// Other notes store which group configs and quotas Lockstep has set.
+// Package confignote defines the ledger entries about copied configs. Some of these entries store the source's topic configs, so that a
+// topic can get them at a failover even if the source is lost by then. The rest list the group configs and quotas that Lockstep has set.
 package confignote
 
 import (
@@ -44,9 +44,11 @@ func (t *Topic) Tiered() bool {
 	return t.Own[RemoteStorage] == "true" || t.Inherited[RemoteStorage] == "true"
 }
 
-// AffectsStoredRecords reports whether restoring the source's configs after a failover would change a topic's timestamp type or
-// compression. Such a topic may accept writes only once all its partitions are STOPPED. The result is also true if the ledger note with the
-// source's configs can't be read.
+// AffectsStoredRecords reports whether the source's topic has a timestamp type or compression that makes brokers alter the records that
+// they store. The result is also true if the ledger entry with the source's configs can't be read.
+//
+// Lockstep overrides both configs on the copy, and sets the source's values only when all partitions are STOPPED. If the result is true,
+// clients must not write to the copy before then.
 func AffectsStoredRecords(v ledger.Notes, topic string) bool {
 	t, err := TopicNote.Shared(v, topic)
 	if t == nil {
@@ -81,9 +83,9 @@ func staysStopped(p *ledger.Partition) bool {
 // SyncProblems is the ledger note that lists the configs and ACLs that a planned failover could not copy from the source, with the reasons.
 // The failover's report shows them as warnings.
 type SyncProblems struct {
-	At time.Time `json:"at"` // the timestamp of the failover's commands, which ties this note to that failover
-	// Topics maps a topic to the reason why its configs could not be copied. A key made by [KindKey] stands for a whole kind of configs
-	// instead.
+	At time.Time `json:"at"` // At identifies the failover. It is the timestamp with which the failover was requested in the ledger.
+	// Topics maps a topic's name to the reason why its configs could not be copied. The map also has the reasons for group configs and
+	// quotas, under keys that [KindKey] makes.
 	Topics map[string]string `json:"topics,omitempty"`
 	ACLs   string            `json:"acls,omitempty"`
 }
@@ -91,8 +93,9 @@ type SyncProblems struct {
 // kindPrefix contains a space, so a key that begins with it can't be a topic's name.
 const kindPrefix = "all "
 
-// KindKey returns the key in [SyncProblems].Topics for a whole kind of configs, such as "quotas". Earlier releases ignore such a key,
-// whereas a new field would make the note unreadable for them.
+// KindKey returns the key under which [SyncProblems].Topics stores a failure to copy a kind of configs that belongs to no topic, such as
+// "quotas". The map's other keys are topic names. A separate field is not an option: earlier releases can't read a ledger entry with an
+// unknown field, but they ignore an unknown key.
 func KindKey(kind string) string { return kindPrefix + kind }
 
 // SyncWarnings returns warnings about the configs and ACLs that the failover of the given partitions could not copy from the source.
@@ -131,12 +134,13 @@ func SyncWarnings(v *ledger.View, parts []*ledger.Partition) (texts []string) {
 // Restoring reports whether a topic has failed over, but still has the configs that Lockstep set for mirroring instead of the source's
 // configs.
 func Restoring(v *ledger.View, topic string) bool {
-	t, _ := TopicNote.Shared(v, topic) // An unreadable note gives false, because waiting would not make the note readable.
+	// If the ledger entry is unreadable, the result is false. A caller would otherwise wait in vain for the configs to be restored.
+	t, _ := TopicNote.Shared(v, topic)
 	return t != nil && !t.Restored && FailedOver(v, topic)
 }
 
-// restoreTimeout limits how long a failover waits for the source's configs to be restored. Letting clients use their topics is more
-// important than restoring the configs.
+// restoreTimeout limits how long a failover waits for a topic to get the source's configs, in place of those that Lockstep set for
+// mirroring. Letting clients use their topics is more important than these configs.
 const restoreTimeout = 10 * time.Second
 
 // Await waits until the source's configs are restored on the topics of the given partitions. Topics that have not failed over are skipped.

@@ -12,8 +12,8 @@ import (
 // entitiesNote holds one shard of the group configs or quotas that Lockstep has set.
 var entitiesNote = ledger.Declare[Entities]("entity-configs", ledger.PerMirror, "38b10d06")
 
-// entityShards is the number of ledger notes over which the values are spread. Sharding keeps each note below the ledger's size limit, and
-// a change of one value doesn't rewrite thousands of others.
+// entityShards is the number of ledger entries over which a mirror spreads its list of the group configs or quotas that it has set.
+// Sharding keeps each entry below the ledger's size limit, and a change of one value doesn't rewrite thousands of others.
 const entityShards = 32
 
 // Values is a set of group configs or client quotas, indexed by entity and then by config key. An entity is a group, or the user or client
@@ -43,8 +43,9 @@ type Entities struct {
 	Was Values `json:"was,omitempty"`
 }
 
-// entitiesID returns the id of one shard's ledger note. The id begins with the kind. If it began with the mirror's name, it could be
-// mistaken for the ledger key of a topic with that name.
+// entitiesID returns the id of the ledger entry that stores one shard of a mirror's copied group configs or quotas. The parameter kind says
+// which of the two, and comes first in the id. If the mirror's name came first, the id could be mistaken for the ledger key of a topic with
+// that name.
 func entitiesID(kind, mirror string, shard int) string {
 	return fmt.Sprintf("%s:%s:%d", kind, mirror, shard)
 }
@@ -97,7 +98,8 @@ func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.No
 	for n, s := range shards {
 		id := entitiesID(kind, mirror, n)
 		switch old, _ := entitiesNote.Shared(v, id); {
-		// The error can be ignored, because an unreadable note has already made ReadEntities fail.
+		// The error can be ignored. The caller has already read the same ledger entries with ReadEntities, which fails if one is
+		// unreadable.
 		case old == nil && s.Set == nil:
 			// The shard is empty, and the ledger has no note for it, so there is nothing to write or remove.
 		case old != nil && old.equal(&s):

@@ -24,9 +24,10 @@ type Copy struct {
 	Unreadable bool // a ledger entry can't be read, so its content is unknown
 	Stopped    bool // every partition is STOPPED
 	Follows    bool // Follows is true if a partition is mirrored, or is STOPPED only for a switch and will be mirrored again.
-	// Overtaken is true if a switch has moved the clients to this cluster before one of the partitions has carried out its failover.
+	// Overtaken is true if a switch has already moved the clients to this cluster, and at least one partition has yet to fail over.
 	Overtaken bool
-	// Stop is the time of an operator's failover command, if that command is the newest one for a partition.
+	// Stop is the time at which an operator requested a failover, or zero. Only each partition's newest command counts. If several
+	// partitions have such a command, the highest-numbered partition gives the time.
 	Stop  time.Time
 	Epoch int32 // the highest leader epoch that clients are known to have seen
 }
@@ -56,9 +57,9 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		// be mirrored again.
 		role := v.Role(p)
 		c.Follows = c.Follows || role.Follows()
-		// HasClients means that a switch has already moved the clients to this cluster. Pending means that the partition's newest command
-		// has not been carried out yet. If both are true and copying never began, the topic is treated as lost with the source, and clients
-		// may create it again.
+		// The partition is overtaken if a switch has already moved the clients to this cluster (HasClients), and the partition's newest
+		// command has not been carried out yet (Pending). If copying never began, such a topic has no copy that could fail over. It is then
+		// treated as lost with the source, and clients may create it again.
 		c.Overtaken = c.Overtaken || (role.HasClients() && role.Pending)
 		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.By.Mark == 0 {
 			c.Stop = cmd.At

@@ -9,15 +9,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// clientDeleteNote holds when a client deleted a topic, records or an ACL through a front. A mirror can't distinguish such a deletion from
-// data loss on the source. A front can, because both the request and the broker's response pass through the front.
+// clientDeleteNote holds the time at which a client deleted a topic, records or an ACL through a front. A mirror can't distinguish such a
+// deletion from data loss on the source. A front can, because both the request and the broker's response pass through the front.
 var clientDeleteNote = ledger.Declare[time.Time]("client-deleted", ledger.PerTask, "2414a39")
 
 // clientNoteTTL is how long the note about a client's deletion stays in the ledger. The note must outlive its topic, because the Lockstep
 // on the other cluster must read the note too, even after some downtime.
 const clientNoteTTL = 7 * 24 * time.Hour
 
-// ClientNoteLag is how long a front may take to store its ledger note after a client's deletion.
+// ClientNoteLag is how long a front may take to store in the ledger that a client has deleted a topic, records or an ACL.
 const ClientNoteLag = time.Second
 
 // recordsPrefix begins the id of a ledger note about deleted records. A note about a deleted topic has the topic id in that position.
@@ -71,8 +71,8 @@ func deletedAt(v *ledger.View, id string) time.Time {
 	return at
 }
 
-// ExpiredClientNotes returns tombstones for the expired notes about clients' deletions. It includes only the topics for which mine returns
-// true. Notes about ACLs have no topic, and are included regardless of mine.
+// ExpiredClientNotes returns tombstones for the expired ledger entries which say that a client deleted a topic, records or an ACL. An
+// expired entry about a topic or its records is included only if mine(topic) is true. An expired entry about an ACL is always included.
 func ExpiredClientNotes(v *ledger.View, now time.Time, mine func(topic string) bool) []*ledger.Note {
 	return clientDeleteNote.Expired(v, func(id string, at *time.Time) bool {
 		_, topic, _ := strings.Cut(id, ":")

@@ -14,9 +14,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// note holds the state of a topic that was deleted on one cluster. This deletion note has the same key as the ledger entry of the topic's
-// partition 0, so both are in the same ledger partition. The note is written before that entry is removed. So an instance that has read the
-// removal has read the note too.
+// note holds the state of a topic that was deleted on one cluster. This ledger entry is called the deletion note.
+//
+// When Lockstep cleans up after a deleted topic, it first writes the deletion note, and then removes the state of the topic's partition 0.
+// Both writes go to the same ledger partition, so every instance reads them in that order.
 var note = ledger.Declare[Deletion]("fate", ledger.AfterTopic, "ef731e1")
 
 // Step is the stage that Lockstep has reached in handling a deleted topic. The stages lead from keeping the topic's copy, through deleting
@@ -35,11 +36,11 @@ const (
 	Unreadable Step = "unreadable"
 )
 
-// Cause is the reason for a mirrored topic's deletion, such as a client's request or a disaster on the source. It is stored in the ledger,
-// where it decides whether the copy may be deleted and whether the topic may be mirrored again.
-//
-// While the copy exists, the Cause says why the source no longer has the topic, and is empty if that is unknown. Once the copy is gone, the
-// Cause says why the copy was deleted.
+// Cause is the reason why a mirrored topic was deleted. It is stored in the ledger, and decides whether the copy may be deleted and whether
+// the topic may be mirrored again. Which deletion it explains depends on whether the copy still exists:
+//   - While the copy exists, the Cause says why the source no longer has the topic: a client deleted it, or the source lost many topics at
+//     once. The Cause is empty if the reason is unknown.
+//   - Once the copy is gone, the Cause says why the copy was deleted.
 type Cause string
 
 // These are the causes.
@@ -95,7 +96,8 @@ func (f *Deletion) Err() error {
 	return fmt.Errorf("the ledger's note about the topic's deletion can't be read, so use the release that wrote it: %s", f.Error)
 }
 
-// All returns all readable deletion notes. Unreadable notes are skipped, because they require no action.
+// All returns the ledger's entry about each deleted topic. It skips the entries that can't be decoded, because Lockstep must leave those
+// unchanged.
 func All(v *ledger.View) (out []*Deletion) {
 	for _, n := range note.All(v) {
 		if f, err := note.Read(n); err == nil {
@@ -105,7 +107,8 @@ func All(v *ledger.View) (out []*Deletion) {
 	return out
 }
 
-// LeftoverTombstones returns tombstones for the other ledger notes that must be removed together with the deleted copy.
+// LeftoverTombstones returns tombstones for the ledger entries that become obsolete when the topic's copy is deleted, such as the stored
+// configs of the source's topic. The result covers neither the partitions' states nor f itself.
 func (f Deletion) LeftoverTombstones(v *ledger.View) (out []*ledger.Note) {
 	for n := range v.EachNote {
 		ends := false
@@ -196,7 +199,9 @@ func Drop(ctx context.Context, v *ledger.View, w *ledger.Writer, f Deletion) err
 			return nil
 		case requested && now.AppliesTo(c) && now.Error != "":
 			return fmt.Errorf("%w: %s", ErrKept, now.Error)
-		case !now.AppliesTo(c) || now.Step != Dropping: // The instance that maintains the note may have overwritten the request.
+		case !now.AppliesTo(c) || now.Step != Dropping:
+			// The ledger doesn't show that the copy is to be deleted. Either f has not been written yet, or the instance that is
+			// responsible for the topic has overwritten f.
 			if err := f.Put(ctx, w); err != nil {
 				return err
 			}

@@ -16,8 +16,8 @@ type recopy struct {
 	At      time.Time `json:"at"`
 }
 
-// recopyTTL is how long an announcement stays valid, in case the command dies before it deletes the copy. The mirror notices a deletion in
-// much less time.
+// recopyTTL is how long a ledger entry stays valid in which `lockstep recopy` announces that it will delete a topic's copy. The entry must
+// expire, because the command may die before it deletes the copy. The mirror notices a deletion in much less time.
 const recopyTTL = time.Minute
 
 // AnnounceRecopy returns the ledger note that a command must store before it deletes a topic's copy. The mirror needs some seconds to
@@ -26,15 +26,17 @@ func AnnounceRecopy(r *ledger.PartitionState, now time.Time) *ledger.Note {
 	return recopyNote.New(r.Topic, recopy{LocalID: r.TopicID, At: now.UTC()})
 }
 
-// CancelRecopy returns a tombstone for the note of [AnnounceRecopy].
+// CancelRecopy returns a tombstone that withdraws the ledger entry in which `lockstep recopy` has announced that it will delete a topic's
+// copy.
 func CancelRecopy(topic string) *ledger.Note { return recopyNote.Tombstone(topic) }
 
-// Recopied reports whether a command may have just deleted a topic's copy. The verdict must then not report the copy as usable. r is the
-// ledger's state of one of the topic's partitions.
+// Recopied reports whether `lockstep recopy` has recently announced in the ledger that it will delete a topic's copy, so that the topic is
+// copied again. The copy may already be gone, so the verdict must not report it as usable. r is the ledger's state of one of the topic's
+// partitions.
 func Recopied(v *ledger.View, r *ledger.PartitionState, now time.Time) bool {
 	n, err := recopyNote.Shared(v, r.Topic)
 	if err != nil {
-		return true // An announcement that can't be read may be about this copy.
+		return true // The unreadable ledger entry may announce the deletion of this copy.
 	}
 	// n is nil if no command has announced a deletion. If the topic ids differ, the announced deletion is over, and r describes the new
 	// copy.

@@ -12,35 +12,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Window is the period within which several losses on the source are counted together, to decide whether they are a disaster.
+// Window is the period within which topics or groups that disappear from the source are counted together. If many disappear within one
+// Window, Lockstep assumes a disaster, and keeps their copies until an operator decides.
 const Window = time.Hour
 
 // IsDisaster reports whether a source has lost so many things of one kind, such as topics, that the loss is treated as a disaster. That is
 // the case if lost is more than half of all, or if lost is at least ten and at least a tenth of all.
 func IsDisaster(lost, all int) bool { return 2*lost > all || (lost >= 10 && 10*lost >= all) }
 
-// Kind is the type of resource in a mass loss on a mirror's source: groups, ACLs, group configs or quotas. The ledger stores one [Loss] for
-// each mirror and Kind. Topics and records have no Kind. A lost topic gets its own ledger note, and a partition that has lost records
-// becomes FAILED.
+// Kind is a type of resource of which a mirror's source can lose many at the same time: groups, ACLs, group configs or quotas. The ledger
+// stores one [Loss] for each mirror and Kind.
+//
+// Lost topics and records are tracked separately. Each lost topic gets its own ledger entry, and a partition that has lost records becomes
+// FAILED.
 type Kind string
 
 // These are the kinds. Each is the plural of a noun.
 const (
 	Groups Kind = "groups"
 	ACLs   Kind = "ACLs"
-	// For the next two kinds, a loss counts the affected groups, users or clients, and not their individual values.
+	// For the next two kinds, Lockstep counts the groups, users or clients that have lost values on the source, and not the individual
+	// values.
 	GroupConfigs Kind = "group configs"
 	Quotas       Kind = "quotas"
 )
 
-// IsMassLoss is like [IsDisaster], but for a [Kind] of resource. Losing one or two is never a mass loss, because such deletions happen in
-// daily work.
+// IsMassLoss reports whether a source has lost so many of its groups, ACLs, group configs or quotas that this looks like a disaster. The
+// thresholds of [IsDisaster] apply, and at least three must be lost. Deleting one or two groups, for example, is part of daily work.
 func IsMassLoss(lost, all int) bool { return lost > 2 && IsDisaster(lost, all) }
 
-// Transient reports whether a topic's application deletes its records as soon as it has read them, as Kafka Streams does.
+// Transient reports whether a topic is a repartition topic of Kafka Streams. Kafka Streams deletes the records of such a topic right after
+// reading them.
 func Transient(topic string) bool { return strings.HasSuffix(topic, "-repartition") }
 
-// note holds the groups, ACLs, group configs or quotas that a source has lost at once.
+// note holds the report that a source has lost many groups, ACLs, group configs or quotas together.
 var note = ledger.Declare[Loss]("source-loss", ledger.PerMirror, "2414a39")
 
 // offsetsRetention is Kafka's default for offsets.retention.minutes. After this time, the copied offsets of lost groups have expired on the
@@ -75,8 +80,9 @@ func Of(v ledger.Notes, mirror string, k Kind) *Loss {
 	return l
 }
 
-// MustKeep reports whether the destination must keep the copies of resources that are missing on the source. Once a loss is stored in the
-// ledger, the copies must stay until an operator accepts the loss, even if only a few are still missing.
+// MustKeep reports whether the destination must keep its copies of the groups, ACLs, group configs or quotas that are missing on the
+// source. It must keep them if so many are missing that [IsMassLoss] is true. But if the ledger already stores such a mass loss, the
+// numbers no longer matter: the copies must stay until an operator accepts the loss.
 func MustKeep(v ledger.Notes, mirror string, k Kind, lost, all int) bool {
 	if known := Of(v, mirror, k); known != nil {
 		return !known.Accepted
@@ -84,7 +90,8 @@ func MustKeep(v ledger.Notes, mirror string, k Kind, lost, all int) bool {
 	return IsMassLoss(lost, all)
 }
 
-// Undecided returns a mirror's losses about which no operator has decided.
+// Undecided returns the cases in which a mirror's source has lost many groups, ACLs, group configs or quotas, and no operator has confirmed
+// yet that this was intended.
 func Undecided(v ledger.Notes, mirror string, now time.Time) (open []*Loss) {
 	for _, k := range []Kind{Groups, ACLs, GroupConfigs, Quotas} {
 		switch l := Of(v, mirror, k); {
@@ -107,7 +114,7 @@ func (l Loss) Put(ctx context.Context, w *ledger.Writer) error {
 	return w.PutNotes(ctx, l.Note())
 }
 
-// Clear removes a mirror's loss note of one kind.
+// Clear removes the ledger entry which says that a mirror's source has lost many resources of the kind k, such as groups.
 func Clear(ctx context.Context, w *ledger.Writer, mirror string, k Kind) error {
 	return w.PutNotes(ctx, note.Tombstone(id(mirror, k)))
 }

@@ -2,8 +2,10 @@
 // topics, so they don't move with the clients.
 //
 // Two leading underscores don't make a topic a system topic. Debezium writes to __debezium-heartbeat.*, and MSK Connect keeps its offsets
-// in __amazon_msk_connect_offsets_*. In case of doubt, a topic is treated as an application's, because Lockstep never warns about system
-// topics.
+// in __amazon_msk_connect_offsets_*.
+//
+// Lockstep can warn that an application's topic is not mirrored, but never warns about a system topic. So in case of doubt, a topic is
+// treated as an application's.
 package systopic
 
 import "strings"

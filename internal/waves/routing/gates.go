@@ -21,8 +21,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Gates checks whether the waves allow a planned switch. It checks the ledgers of both clusters, because each ledger stores which wave a
-// topic is assigned to.
+// Gates checks whether the waves allow a planned switch. Each cluster's ledger has its own assignment of topics to waves, and either may be
+// out of date. So Gates checks both ledgers.
 func (s *Service) Gates(r switchover.Move, m *switchover.Mirror) (found []switchover.Gate) {
 	for h := range s.Ledgers {
 		found = s.byCluster[h.Cluster].wavesGate(m)
@@ -52,8 +52,9 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 				"give all instances the same file"),
 		}
 	}
-	// Wait until the waves that were removed from the configuration are gone from the ledger too. Such a wave would otherwise stay behind
-	// without clients. The fronts would then go on refusing the wave's groups on the cluster that the clients move to.
+	// Wait until the waves that were removed from the configuration are gone from the ledger too. The switch would move such a wave's
+	// former clients, but the ledger would still place the wave and its groups on the old cluster. The fronts would then go on refusing
+	// those groups on the new cluster.
 	if ending := slices.DeleteFunc(slices.Clone(view.SwitchedMirrors()), func(wave string) bool {
 		return wavenote.MirrorOf(view, wave) != m.Mirror || !s.isRemovedWave(wave) || len(s.Partitions(wave)) > 0
 	}); len(ending) > 0 {
@@ -114,9 +115,9 @@ const maxConflictsListed = 3
 // group protocol.
 const minObservationTime = 6 * time.Second
 
-// orderGates checks whether a mirror's clients can move while the clients of the source's other mirrors and waves stay where they are. It
-// uses what the fronts have observed clients write, read and join. A conflict is a client that the switch would separate from a topic, a
-// group or a transactional id that the client needs.
+// orderGates checks whether a mirror's clients can move while the clients of the source's other mirrors and waves stay where they are. The
+// switch must not separate a client from a topic, a group or a transactional id that the client needs. orderGates learns what each client
+// needs from the requests that the fronts have observed.
 func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	f := s.siblingIndex()
 	if len(f.siblings(r.Mirror)) == 0 {
@@ -136,8 +137,8 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	silent, starting := s.unreportedInstances(f, r.Mirror)
 	inputs, inputsTransient := s.unreadyInputs(r, e)
 	found := slices.Concat(silent, s.conflictProblems(r, recent, true), inputs, s.conflictProblems(r, old, false))
-	// Since is when the fronts began to observe their clients, and comes from the instances' reports in the ledger. If there are uses but
-	// Since is zero, no instance has stored a report yet, so the observation has only just begun.
+	// Since is when the fronts began to observe their clients, and comes from the instances' reports in the ledger. If the fronts have
+	// observed requests but Since is zero, no instance has stored a report yet. The observation has then only just begun.
 	firstNoteDue := seen.Since.IsZero() && len(seen.Uses) > 0
 	if now.Sub(seen.Since) < minObservationTime || firstNoteDue {
 		found = append(found, problem.Problem{
@@ -163,9 +164,11 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 		}
 	}
 	g := switchover.GateOf(found...)
-	// A gate that fails only temporarily makes the switch wait instead of being refused. But waiting doesn't help in three cases. A client
-	// has recently used something from which the switch would separate it. An instance still hasn't reported long after its start. Or the
-	// clients read another mirror's topic whose copying is stuck.
+	// If the gate is marked as Transient, the switch waits for it to pass. Don't mark it in these cases, because waiting wouldn't help:
+	//
+	//   - The switch would separate a client from something that the client has recently used.
+	//   - An instance still hasn't reported on its clients long after its start.
+	//   - The clients read another mirror's topic whose copying is stuck.
 	staysSilent := len(silent) > 0 && !starting
 	lasts := len(recent) > 0 || staysSilent || !inputsTransient
 	g.Name = "order"
@@ -180,9 +183,9 @@ func describeObservation(since, now time.Time) string {
 	return "as far as the fronts have seen in " + now.Sub(since).Round(time.Second).String()
 }
 
-// unreportedInstances reports the running instances that have a front, but have not stored in the ledger what their clients use. An
-// instance of an earlier release never stores such a report, and would not refuse the moved topics on the source either. starting is true
-// if all these instances have only just started.
+// unreportedInstances returns a problem if a running instance has a front, but has not stored in the ledger which topics and groups its
+// clients use. An instance of an earlier release never stores this. After the switch, such an instance would also let clients go on using
+// the switched topics on the source. starting is true if all these instances have only just started.
 func (s *Service) unreportedInstances(f siblingIndex, mirror string) (_ []problem.Problem, starting bool) {
 	ids := map[string]bool{}
 	starting = true
@@ -315,12 +318,16 @@ func headsForMirroring(p *ledger.Partition) bool {
 	return p.Record != nil && p.Record.State != epoch.StateFailed && p.Desired() == epoch.StateMirroring
 }
 
-// maxDeletionWait is how long a switch may wait for Lockstep to delete an outdated copy of a topic, under the setting topics.delete_after.
+// maxDeletionWait is how long a switch may wait for Lockstep to delete the copy of a topic that was deleted and created again on the
+// source. Lockstep deletes such a copy by itself if topics.delete_after is set.
 const maxDeletionWait = time.Minute
 
-// replacedInputs finds other mirrors' topics that were deleted and created again on the source, while their copies still have the old
-// topic's records. It considers only topics that stay on the source, and returns them sorted. transient is true if each such copy is about
-// to be deleted, or if the ledger doesn't say yet what happens to the copy.
+// replacedInputs finds the topics that were deleted and created again on the source, while their copies still have the old topic's records.
+// It considers only the topics that the given mirror's switch leaves on the source, because the moved clients would read those from the
+// copies. The topics are sorted.
+//
+// transient is false if some copy is known to remain, so that waiting would not help. A copy is not known to remain if it is about to be
+// deleted, or if the ledger doesn't say yet what happens to it.
 func (s *Service) replacedInputs(mirror string, e *waves.Topology) (topics []string, transient bool) {
 	transient = true
 	for _, f := range deletenote.All(s.View) {
@@ -332,11 +339,11 @@ func (s *Service) replacedInputs(mirror string, e *waves.Topology) (topics []str
 			expiresSoon := expires && time.Until(f.At.Add(m.DeleteAfter)) < maxDeletionWait
 			aboutToGo := expiresSoon || f.Step == deletenote.Dropping
 			topics = append(topics, f.Topic)
-			// Waiting helps only if the deletion is near or under way (Dropping), and has not failed (Error).
+			// The switch should wait for the old copy's deletion only if that deletion is near or under way, and has not failed.
 			transient = transient && f.Error == "" && aboutToGo
 		}
 	}
-	// Topics fails only for an invalid pattern, and this selection has no pattern.
+	// The error can be ignored, because this call fails only for an invalid pattern, and the selection has no pattern.
 	refused, _, _ := s.Control.Topics(control.Selection{})
 	for _, t := range refused {
 		if t.Replaced && e.Staying(mirror, t.Topic) && deletenote.CopyOf(s.View, t.Topic).Follows {

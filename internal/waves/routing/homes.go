@@ -14,7 +14,7 @@ import (
 )
 
 // homes looks up, for the front of one mirror or wave, which cluster each topic and group belongs to. It implements [waves.Homes]. It reads
-// the instance's copy of the ledger at every call, so a front needs no new rules when a topic or group is created.
+// the instance's copy of the ledger at every call, so its results include newly created topics and groups.
 type homes struct {
 	s        *Service
 	mirror   string
@@ -43,8 +43,9 @@ func (h homes) Name(id [16]byte) string {
 	return name
 }
 
-// Topic returns the other mirror or wave that a topic moves with, and the cluster that the topic belongs to. It returns the zero Home if
-// the topic belongs to no other mirror or wave. Topic uses the ledger, or the waves' patterns if the ledger doesn't have the topic.
+// Topic returns which mirror or wave a topic moves with, and on which cluster the topic can therefore be changed. It returns the zero Home
+// if the topic moves with this front's own clients, or belongs to no mirror. Topic uses the ledger, or the waves' patterns if the ledger
+// doesn't have the topic.
 func (h homes) Topic(name string, id [16]byte) waves.Home {
 	view := h.s.View
 	if name == "" {
@@ -75,8 +76,11 @@ func (s *Service) selects(mirror, topic string) bool {
 	return m != nil && m.Topic(topic)
 }
 
-// Group returns which cluster a group belongs to, if the ledger lists the group as moved or a wave's patterns match it. Any other group may
-// be new, or may stay on the source. For such a group, sure is false if this front's wave has moved and the rest of its mirror has not.
+// Group returns which cluster a group belongs to, if the ledger lists the group as moved or a wave's patterns match it. For any other
+// group, it returns the zero Home, which lets the client use the group.
+//
+// That result is in doubt if this front's wave has moved and the rest of its mirror has not, because the group may belong to clients on the
+// source. sure is then false, and the caller must use Find.
 func (h homes) Group(name string) (_ waves.Home, sure bool) {
 	for _, mirror := range append([]string{h.mirror}, h.siblings...) {
 		if _, found := slices.BinarySearch(h.s.MoveSet(mirror).Groups, name); found && waves.Leaving(h.s.EffectiveState(mirror)) {
@@ -90,8 +94,9 @@ func (h homes) Group(name string) (_ waves.Home, sure bool) {
 	return waves.Home{}, !h.s.IsWave(h.mirror) || h.s.OnFirstCluster(h.mirror) || !h.s.OnFirstCluster(sel.Mirror())
 }
 
-// Find queries the source to determine which cluster each group belongs to. A group stays with the rest of the mirror, outside all waves,
-// if the group exists on the source. The group also stays if a client that has not moved has used it.
+// Find queries the source to determine which cluster each group belongs to. It is for groups that no wave is known to own. Such a group
+// belongs to the source if it exists there, or if a client that has not moved has used it. Its Home then names the mirror itself, and not
+// one of the waves.
 func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home, error) {
 	m, err := h.s.Mirror(h.mirror)
 	if err != nil {
@@ -108,8 +113,8 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 		})
 	}
 	for _, name := range groups {
-		// Look the group up again, because the group may have been assigned to a moved wave during the query. With two sites, such a wave's
-		// new group is copied to the source. So the group's existence on the source doesn't show that it belongs there.
+		// Look the group up again, because a moved wave may have got the group during the query. That must take precedence over the query's
+		// result. With two sites, a moved wave's groups are copied back to the source, so they exist there without belonging there.
 		if home, sure := h.Group(name); sure {
 			found[name] = home
 		} else if stays(name) && m.Waves != nil {
@@ -121,8 +126,9 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 	return found, err
 }
 
-// Anchors implements [waves.Homes]. It reads the groups' committed offsets on the source. For a topic that has moved away, the source still
-// has the offsets from the time of the switch.
+// Anchors finds the groups that have committed offsets on the source for a topic that has moved to the destination. It returns one such
+// topic for each of these groups, and the front then refuses to delete the group. The source keeps these offsets as they were at the time
+// of the switch.
 func (h homes) Anchors(ctx context.Context, groups []string) (map[string]string, error) {
 	m, err := h.s.Mirror(h.mirror)
 	if err != nil {

@@ -85,9 +85,10 @@ func (s *Service) InitWave(ctx context.Context, wave, mirror string) error {
 	if err := s.TxnNotes(mirror).CopyTo(ctx, s.TxnNotes(wave), mirrorState.Side); err != nil {
 		return err
 	}
-	// If this ledger was created anew, the other cluster's ledger may already have its own sequence numbers for the wave's switch. The
-	// state that is copied from the mirror must not refer to a higher sequence number than the other ledger has. Otherwise the other ledger
-	// would be considered lost, and would no longer follow any switch.
+	// Each cluster's ledger numbers its switch states (Seq), and stores the last number that it has read from the other ledger (LeaderSeq).
+	// If this ledger was created anew, the other ledger may already have a state for the wave, with a lower Seq than the LeaderSeq copied
+	// from the mirror. The other ledger would then seem to have lost data, and would no longer be updated for any switch. So limit
+	// LeaderSeq to that Seq.
 	if other := s.Cluster.Other(); s.HasOwnState(wave, other) && s.States(wave).ClientsPer(other) == other {
 		mirrorState.LeaderSeq = min(mirrorState.LeaderSeq, s.Stored(wave, other).Seq)
 	}
@@ -99,8 +100,9 @@ func (s *Service) InitWave(ctx context.Context, wave, mirror string) error {
 	return s.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 }
 
-// isRemovedWave reports whether a wave in the ledger has been removed from every instance's configuration, and its mirror can take the
-// wave's topics back. For that, the wave's clients must be on the same cluster as the mirror's clients.
+// isRemovedWave reports whether a wave still exists in the ledger, but can be dissolved. Two conditions must hold. No instance is
+// configured with the wave any more. And the wave's clients are on the same cluster as the mirror's clients, so that the wave's topics can
+// be reassigned to the mirror.
 func (s *Service) isRemovedWave(wave string) bool {
 	mirror := wavenote.MirrorOf(s.View, wave)
 	sel := s.Selection(mirror)
@@ -138,9 +140,9 @@ func (s *Service) retireRemovedWaves(ctx context.Context) error {
 		// next and own are the switch states of the mirror and of the wave. Raise is what a front adds to the leader epochs. The wave's
 		// clients would ignore metadata with lower epochs than they have seen, so the mirror must add at least as much (W11).
 		raisesLess := next.Raise < own.Raise
-		// A failed-over partition accepts writes only once its switch has reached the sequence number (Seq) at which the failover was
-		// ordered. The wave's remaining partitions are about to be handed over to the mirror. They would become read-only if the mirror's
-		// sequence number were lower than the wave's.
+		// Each switch state has a sequence number (Seq). When a switch fails a partition over, the partition stores that number, and
+		// accepts writes only while its mirror's or wave's Seq is at least as high. The wave's remaining partitions are about to be handed
+		// over to the mirror. They would become read-only if the mirror's Seq were lower than the wave's.
 		stateBehind := left && next.Side == epoch.SideDestination && next.Seq < own.Seq
 		if raisesLess || stateBehind {
 			next.Seq++

@@ -20,9 +20,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// A mirror's clients may read topics of the source's other mirrors and waves. The switch doesn't fail those topics over, so no final sync
-// of group offsets covers them. Instead, the switch itself waits until the copies have every record that the clients have read. The switch
-// then copies the groups' offsets for those topics (W31).
+// The clients that a switch moves may read topics that belong to a different mirror or wave, and so stay on the source. Lockstep normally
+// copies groups' offsets one last time when it fails a topic over, but these topics are not failed over. So the switch itself waits until
+// their copies have every record that the clients have read. It then copies the groups' offsets for these topics (W31).
 
 // MoveScope describes what a switch must handle besides a mirror's own topics, when the source has other mirrors or waves. It has the
 // consumer groups that move with the clients, and the other mirrors' topics that the clients read.
@@ -34,8 +34,9 @@ type MoveScope struct {
 	Read map[string]bool
 }
 
-// UpdateMoveSet determines which groups move with a mirror's clients, and which other mirrors' topics the clients read. It stores the
-// result in the ledger. With keep, the groups that are already stored remain in the result.
+// UpdateMoveSet determines which consumer groups move when a mirror is switched. It also finds the topics that the mirror's clients read,
+// but that stay on the source. It stores both lists in the ledger. With keep, the groups that are already stored remain in the result.
+// listed names further groups to consider, besides those that the fronts have observed.
 func (s *Service) UpdateMoveSet(ctx context.Context, mirror string, keep bool, listed ...string) (*MoveScope, error) {
 	f := s.siblingIndex()
 	seen := s.allUses()
@@ -76,7 +77,8 @@ func (s *Service) Moves(mirror string) func(group string) bool {
 			// moving.
 			return true
 		}
-		// A group that matches the wave's patterns moves too, even if no front has observed the group.
+		// The parameter mirror may name a wave. A group that matches this wave's patterns moves too, even if no front has observed the
+		// group.
 		return e.WaveOfGroup != nil && e.WaveOfGroup(group) == mirror
 	}
 }
@@ -110,9 +112,11 @@ func (s *Service) DismissMovedMembers(ctx context.Context, mirror string, left e
 	return err
 }
 
-// StoreEnds stores in the ledger the current end offsets of the topics that stay on the source. Clients that move are then never shown a
-// lower end offset on the copies. StoreEnds runs while a mirror's clients wait for their switch. It skips a partition whose leader doesn't
-// respond in time, because another mirror's partition must not delay the switch.
+// StoreEnds stores in the ledger the current end offsets of the topics that stay on the source. It runs while a mirror's clients wait for
+// their switch. After the switch, these clients read the topics' copies, which may lag. The proxy then reports at least the stored offsets,
+// so that no client sees an end offset go back.
+//
+// StoreEnds skips a partition whose leader doesn't respond in time, because a topic that isn't moving must not delay the switch.
 func (s *Service) StoreEnds(ctx context.Context, m *switchover.Mirror, e *waves.Topology) error {
 	topics := slices.DeleteFunc(slices.Sorted(maps.Keys(e.Topics)), func(topic string) bool { return !e.Staying(m.Mirror, topic) })
 	if len(topics) == 0 {
@@ -133,8 +137,9 @@ func (s *Service) StoreEnds(ctx context.Context, m *switchover.Mirror, e *waves.
 			// The ledger has no entry for a copy of the partition.
 			continue
 		}
-		// Moved clients could get a lower end offset in two cases. The copy may be lagging. Or the copy's progress was stored in the ledger
-		// only recently, so that other instances may not have read it yet.
+		// Store the source's end offset only if a proxy could otherwise report a lower one for the copy. That is possible if the copy is
+		// lagging. It is also possible if the copy's progress was written to the ledger only recently, because other instances may not have
+		// read it yet.
 		if end > p.Position() || (p.Checkpoint != nil && time.Since(p.Checkpoint.At) < time.Minute) {
 			ends.Add(p, min(max(stable.Of(k.Topic, k.Partition).Offset, 0), end), end)
 		}

@@ -13,15 +13,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// offsetSyncInterval is how often the offsets of moved groups are copied back to the cluster that the groups have left. This concerns only
-// the offsets for topics that stay on that cluster.
+// offsetSyncInterval is how often a moved group's committed offsets are copied back to the cluster that the group has left. This is needed
+// if the group still reads topics that are mirrored from that cluster.
 const offsetSyncInterval = 5 * time.Second
 
-// SyncInputOffsets periodically copies moved groups' offsets back to the cluster that the groups have left, for the topics that stay on
-// that cluster. No mirror copies these offsets, because the topics are mirrored in the opposite direction. Without this sync, a loss of the
-// groups' new cluster would set the groups back to their offsets at the time of their switch.
+// SyncInputOffsets periodically copies committed offsets back to the cluster that a mirror's groups have left. s must be the Service of
+// that cluster.
 //
-// s must be the Service of the cluster that the groups have left (the first cluster).
+// Suppose that a group has moved from cluster A to B, and still reads a topic that is mirrored from A to B. The group now commits on B, but
+// the topic's mirror copies offsets only from A to B. Without this sync, a loss of B would set the group back to its offsets at the time of
+// its switch.
 func (s *Service) SyncInputOffsets(ctx context.Context, mirror string) {
 	second := s.Forward()
 	var carried groupmove.Snapshot

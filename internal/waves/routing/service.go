@@ -12,24 +12,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Options connects the routing [Service] to this instance's fronts. An instance has a Service for each cluster with a ledger, and only the
-// Service of the cluster that the waves move to uses the options. Uses and Split may be nil if the instance has no fronts.
+// Options connects the routing [Service] to this instance's fronts. An instance may have a Service for each of the two clusters, but only
+// the destination's Service uses the options. If the instance has no fronts, the fields Uses and Split may be nil.
 type Options struct {
 	Fronts map[string]switchover.Front // by mirror
 	// Split applies the waves' definitions to their mirror's front, and returns a front for each wave.
 	Split func(*waves.Selection) map[string]switchover.Front
 	// Uses is the table in which the fronts store which topics and groups their clients use.
 	Uses *waves.Table
-	// Adopted has the topics that belong to a wave because the wave's clients created them. The Service updates Adopted from the ledger.
-	// Each mirror's [waves.Selection] reads Adopted when it assigns a topic to a wave. Adopted may be nil.
+	// Adopted maps each topic that a wave's client has created to that wave. The Service updates the map from the ledger, and each mirror's
+	// [waves.Selection] consults it to find a topic's wave. The field may be nil.
 	Adopted *waves.Adoptions
 }
 
-// Service lets the mirrors and waves of one source be switched separately. It tells the fronts which topics and groups to refuse, shares
-// what the clients use, and checks the order of switches. An instance has one Service for each cluster that has a ledger.
+// Service lets the mirrors and waves of one source be switched separately. It makes the fronts refuse topics and groups that belong to the
+// other cluster. It stores in the ledger which topics and groups the clients use, and checks that a switch separates no client from them.
 //
-// With two sites, waves move from the first cluster to the second, and move back in reverse order. So the second cluster's Service sets the
-// fronts' rules, and the second cluster's ledger stores the fronts' observations.
+// An instance has one Service for each cluster that has a ledger. With two sites, waves move from the first cluster in the configuration to
+// the second, and move back in reverse order. In both directions, the second cluster's Service controls the fronts, and its ledger stores
+// what the clients use.
 type Service struct {
 	*switchover.ClusterPart
 	o         Options
@@ -64,7 +65,8 @@ func New(p *switchover.ClusterPair, o Options) [2]*Service {
 	return byCluster
 }
 
-// Forward returns the Service of the second cluster, to which the waves move.
+// Forward returns the Service of the cluster that the waves move to, away from where they began. With two sites, that is the second cluster
+// in the configuration.
 func (s *Service) Forward() *Service { return s.byCluster[sites.Second] }
 
 // SetMirrors replaces the set of mirrors that copy into s's cluster, and puts their waves into effect.
@@ -75,7 +77,8 @@ func (s *Service) SetMirrors(mirrors map[string]*switchover.Mirror) {
 	s.updateLayout()
 }
 
-// Run keeps the fronts' rules, and the ledger notes about the fronts' clients, up to date until ctx ends.
+// Run does two things until ctx ends. It tells the fronts which topics and groups to refuse, whenever that changes. And it stores in the
+// ledger which topics and groups the fronts' clients use.
 func (s *Service) Run(ctx context.Context) {
 	if s.AwaitLedger(ctx) {
 		var wg sync.WaitGroup

@@ -53,7 +53,8 @@ func (s *Service) buildSiblingIndex(least int) (f siblingIndex) {
 			f.sources[name] = slices.Clone(m.Bootstrap)
 		}
 		if moveSet, _ := wavenote.MoveSetNote.Shared(view, name); moveSet != nil {
-			// An unreadable note can be ignored, because the partitions' ledger entries have the same cluster id.
+			// Only the source's cluster id is needed from this ledger note. An unreadable note can be ignored, because the loop below also
+			// gets that id from the partitions' ledger entries.
 			known(name, moveSet.Cluster)
 		}
 	}
@@ -84,8 +85,9 @@ func (f siblingIndex) siblings(mirror string) (names []string) {
 	return names
 }
 
-// SetRules computes the rules for each of this instance's fronts from the ledger, and gives them to the fronts. It reports whether any
-// front has rules.
+// SetRules tells each of this instance's fronts which topics and groups to refuse, according to the ledger ([waves.Rules]). A front gets
+// such rules if its source has several mirrors or waves, or if an operator has asked it to track what its clients use. SetRules reports
+// whether any front got rules.
 func (s *Service) SetRules() (ruled bool) {
 	s.rulesMu.Lock()
 	defer s.rulesMu.Unlock()
@@ -123,16 +125,17 @@ func (s *Service) SetRules() (ruled bool) {
 	return ruled
 }
 
-// MoveSet returns the ledger note that lists the groups which move with a mirror. It returns an empty value if the note is missing or
-// unreadable. The fronts then don't refuse the mirror's groups on the source, but they still refuse the mirror's topics.
+// MoveSet returns the ledger note that lists the groups which move with a mirror. Fronts use the list to refuse these groups on the source
+// after the switch. If the note is missing or unreadable, MoveSet returns an empty value. The fronts then refuse only the mirror's topics.
 func (s *Service) MoveSet(mirror string) *wavenote.MoveSet {
 	moveSet, _ := wavenote.MoveSetNote.Shared(s.View, mirror)
 	return cmp.Or(moveSet, &wavenote.MoveSet{})
 }
 
-// keepRules keeps the fronts' lists of refused topics and groups up to date. It polls, because some changes come without a new switch
-// state. In particular, a switch can gain newly created topics while it is FENCED. The fronts must refuse those topics before the switch
-// compares the clusters, so keepRules polls faster in that state.
+// keepRules keeps the fronts informed of the topics and groups that are leaving the source or have left it, and that they must therefore
+// refuse there. It polls, because the list can change while the switch state doesn't. In particular, a newly created topic can be added to
+// a switch that is FENCED. The fronts must refuse that topic before the switch checks that the copy is complete, so keepRules polls faster
+// in that state.
 func (s *Service) keepRules(ctx context.Context) {
 	fenced := func(mirror string) bool { return s.State(mirror).Step == epoch.SwitchFenced }
 	for ctx.Err() == nil {
@@ -147,11 +150,11 @@ func (s *Service) keepRules(ctx context.Context) {
 }
 
 // CloseSource makes sure that no earlier write can still reach the topics and groups that are leaving the source. It is called on each
-// instance when a mirror's switch is FENCED, after the fronts have got their new rules.
+// instance when a mirror's switch is FENCED, after the fronts have begun to refuse new writes to them.
 //
 // CloseSource waits for the writes that the fronts of other mirrors and waves have already accepted, and for the mirrors' pending offset
-// commits. It then stores in the ledger which topics and groups the switching clients have newly used. It doesn't handle the switching
-// mirror's own front.
+// commits. It doesn't handle the switching mirror's own front. It then stores in the ledger any topics and groups that the switching
+// clients use and that this instance has not reported yet, so that the switch knows them all.
 func (s *Service) CloseSource(ctx context.Context, mirror string, st ledger.Switch) error {
 	if err := s.checkSameWaves(mirror); err != nil && !s.IsForeign(st) {
 		return err
@@ -169,8 +172,9 @@ func (s *Service) CloseSource(ctx context.Context, mirror string, st ledger.Swit
 	return s.publishNewUses(ctx, mirror)
 }
 
-// SiblingsSeq returns a number that grows whenever another mirror or wave of the same source changes its switch state. Such a change makes
-// earlier checks of this mirror outdated.
+// SiblingsSeq returns a number that grows whenever another mirror or wave of the same source changes its switch state. Whether this mirror
+// may be switched depends on where the others' clients are. So cached results of this mirror's gates are valid only while the number stays
+// the same.
 func (s *Service) SiblingsSeq(mirror string) (sum int64) {
 	for _, name := range s.Siblings(mirror) {
 		sum += s.State(name).Seq
@@ -178,8 +182,9 @@ func (s *Service) SiblingsSeq(mirror string) (sum int64) {
 	return sum
 }
 
-// SiblingsIdle reports whether all other mirrors and waves of the source are in the state FREE, so that none has left the source or is
-// about to leave. Only then can a front work without the ledger.
+// SiblingsIdle reports whether all other mirrors and waves of the source are in the state FREE, with their clients on the source. Only then
+// can this mirror's front work without the ledger. Otherwise the front must refuse the topics and groups that move, and only the ledger
+// lists them.
 func (s *Service) SiblingsIdle(mirror string) bool {
 	return !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.State(name).State() != "FREE" })
 }

@@ -21,15 +21,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// While a wave has moved and the rest of its mirror has not, clients on both clusters could create a topic that matches no wave's patterns.
-// So a front first reserves the topic's name for its client's cluster, by storing a claim in the ledger. The front then reads the ledger to
-// its end, and goes on only if the other cluster has no claim to the name.
+// Suppose that a wave's clients have been switched to the destination, and the mirror's other clients are still on the source. Clients on
+// both clusters could then create the same topic, if its name matches no wave's patterns. So a front first reserves the name for its
+// client's cluster, by storing a claim in the ledger. The front then reads the ledger to its end, and goes on only if the other cluster has
+// no claim to the name.
 //
 // Of two competing fronts, at least the later one finds the other's claim. If each finds the other's claim, the claim for the destination
 // is withdrawn.
 //
-// A claim is needed only until something permanent shows where the topic belongs. That is either the topic's existence on the source, or
-// the ledger note which says that a wave has adopted the topic.
+// A claim is needed only until something permanent shows where the topic belongs. That is either the topic's existence on the source, or a
+// ledger note that assigns the topic to the wave whose client created it.
 
 const (
 	// rivalWait is how long a front waits when it reserves a new topic's name for the source, and finds a competing reservation for the
@@ -42,8 +43,8 @@ const (
 
 var errContested = errors.New("a client on the other cluster has just asked for a topic of that name")
 
-// isUnassigned reports whether a topic is new to the ledger, belongs to no wave, and would be copied by the mirror. Nothing determines on
-// which cluster such a topic must be created.
+// isUnassigned reports whether the mirror's configuration selects a topic that is not mirrored yet and belongs to no wave. Clients on
+// either cluster might create such a topic, so its name may have to be reserved first.
 func (h homes) isUnassigned(name string) bool {
 	s := h.s
 	sel := s.Selection(h.mirror)
@@ -72,8 +73,9 @@ func (h homes) needsClaims() bool {
 		// This instance doesn't know the mirror.
 		return false
 	case m.Peer != nil:
-		// A second Lockstep runs in front of the source, and can't find out that a wave has adopted a topic. So a topic that matches no
-		// wave's patterns always belongs to the mirror.
+		// A second Lockstep runs in front of the source, and can't find out that a moved client has created a topic. So a topic that
+		// matches no wave's patterns always belongs to the mirror itself. The clusters can't compete for its name, and no reservation is
+		// needed.
 		return false
 	case !s.OnFirstCluster(sel.Mirror()):
 		// The clients that belong to no wave have left the source too, so a topic that belongs to no wave is created on the destination.
@@ -83,9 +85,10 @@ func (h homes) needsClaims() bool {
 	return slices.ContainsFunc(sel.Waves(), func(wave string) bool { return waves.Leaving(s.EffectiveState(wave)) })
 }
 
-// Birthplace returns which cluster a new topic would belong to, as [waves.Homes] describes. The clients of a moved wave can't create topics
-// on the destination if the wave has no patterns for topics. The reason is that such a client, for example an admin console, creates topics
-// for other clients.
+// Birthplace returns which cluster a new topic would belong to. sure is false if the topic's name must first be reserved with Claim.
+//
+// A moved wave without topic patterns never gets a new topic on the destination. Its clients, such as an admin console, write nothing
+// themselves. So a topic that they create is meant for other clients, and belongs with the rest of the mirror.
 func (h homes) Birthplace(name string) (_ waves.Home, sure bool) {
 	sel := h.s.Selection(h.mirror)
 	if sel == nil || !h.isUnassigned(name) {
@@ -104,7 +107,8 @@ func (h homes) Homeless(name string) bool {
 		return false
 	}
 	if first := h.s.Halves[sites.First]; first != nil {
-		// A topic that is being copied to the source belongs to the destination, however it was created.
+		// With two sites, topics that clients write on the second cluster are mirrored back to the first. If the first cluster has such an
+		// active copy, the topic already belongs to the second cluster.
 		p := first.View.Partition(name, 0)
 		return p == nil || p.Record == nil || !p.Record.State.Active()
 	}
@@ -153,8 +157,8 @@ type nameClaim struct {
 	homes     map[string]waves.Home
 }
 
-// assign assigns the undecided topics for which has returns true to the given mirror or wave, and to the given cluster. It reports whether
-// there were any such topics.
+// assign decides which cluster some of the new topics belong to. It calls the function "has" for each topic in c.undecided. If the result
+// is true, the topic gets the given mirror or wave and the given cluster, and leaves c.undecided. assign reports whether any topic did.
 func (c *nameClaim) assign(mirror string, side epoch.Side, has func(topic string) bool) bool {
 	before := len(c.undecided)
 	c.undecided = slices.DeleteFunc(c.undecided, func(topic string) bool {
@@ -167,8 +171,8 @@ func (c *nameClaim) assign(mirror string, side epoch.Side, has func(topic string
 	return len(c.undecided) < before
 }
 
-// assignAdopted handles the undecided topics that the ledger has already assigned to a wave, because the wave's clients created them. It
-// reads the ledger notes directly, because c.sel may not have the latest assignments yet.
+// assignAdopted checks whether the ledger has assigned any topic in c.undecided to a wave, because the wave's clients created it. Such a
+// topic gets the cluster of that wave. assignAdopted reads the ledger directly, because the cached assignments in c.sel may be out of date.
 func (c *nameClaim) assignAdopted() {
 	for _, wave := range c.sel.Waves() {
 		if c.assign(wave, c.s.EffectiveState(wave).Side, func(topic string) bool { return wavenote.HasAdopted(c.s.View, wave, topic) }) {
@@ -177,8 +181,9 @@ func (c *nameClaim) assignAdopted() {
 	}
 }
 
-// assignExisting decides that each undecided topic which exists on the source belongs to the source. But it first handles the topics that
-// the ledger has assigned to a wave, because with two sites the source has copies of those topics.
+// assignExisting looks for the topics in c.undecided on the source, and gives the source those that exist there. The exception is a topic
+// that a wave's client has created, which gets that wave's cluster. With two sites, such a topic is mirrored back to the source, so it
+// exists there as a mere copy.
 func (c *nameClaim) assignExisting(ctx context.Context) error {
 	onSource, err := ask.Topics(ctx, c.m.Source, c.undecided...)
 	c.assignAdopted()
@@ -192,8 +197,9 @@ func (c *nameClaim) assignExisting(ctx context.Context) error {
 	return nil
 }
 
-// storeClaims reserves in the ledger the name of each undecided topic, unless the name is reserved for the other cluster. If it has stored
-// any reservation, it then reads the ledger to its end. synced then includes all earlier reservations.
+// storeClaims reserves the topic names in c.undecided for c's cluster, by writing to the ledger. It skips the names that are reserved for
+// the other cluster. If it has written anything, it then reads the ledger to its end. So the returned view shows every competing
+// reservation that was written before these.
 func (c *nameClaim) storeClaims(ctx context.Context) (own map[string]*ledger.Note, synced ledger.SyncedView, err error) {
 	own = map[string]*ledger.Note{}
 	rivals := c.rivalClaims(c.s.View)
@@ -226,7 +232,8 @@ func (c *nameClaim) claimForSource(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, rivalWait)
 	defer cancel()
 	c.s.View.Until(ctx, func() bool {
-		// A winning reservation stays in the ledger. So if a competing reservation has disappeared, it was withdrawn.
+		// The names are now reserved for the source. Wait while one of them is reserved for the destination too. The winner's reservation
+		// stays in the ledger, so if the destination's reservation disappears, it was withdrawn and the source has won.
 		rivals := c.rivalClaims(synced.View())
 		c.assignAdopted()
 		c.assign(c.sel.Mirror(), c.side, func(topic string) bool {
@@ -265,9 +272,9 @@ func (c *nameClaim) claimForWave(ctx context.Context) error {
 	return c.s.Writer.PutNotes(ctx, notes...)
 }
 
-// allowAutoCreate lets the destination create topics automatically, without assigning the topics to a cluster yet. The Metadata request
-// must succeed, because a producer writes only after it has got a topic's partitions. But the request must not decide the topic's cluster,
-// because it could also come from a consumer.
+// allowAutoCreate handles a Metadata request that may create topics on the destination. The request must succeed, because a producer writes
+// only after it has got a topic's partitions. But allowAutoCreate doesn't reserve the topics' names for the destination. The request could
+// come from a consumer, which would then shut out the topic's producer on the source (W41).
 func (c *nameClaim) allowAutoCreate(ctx context.Context) error {
 	if err := c.assignExisting(ctx); err != nil {
 		return err
@@ -300,9 +307,8 @@ func (c *nameClaim) autoCreatesTopics(ctx context.Context) bool {
 	return creates
 }
 
-// claimCacheKey identifies a result that an instance caches briefly while it decides on which cluster new topics may be created. The result
-// is either that a topic's name is reserved for the source, or that a cluster doesn't create topics automatically. Exactly one field is
-// set.
+// claimCacheKey is the key of a short-lived cache that is used when clients create topics. An entry says either that a topic's name is
+// reserved for the source, or that a cluster doesn't create topics automatically. Exactly one field is set.
 type claimCacheKey struct {
 	won          string      // a topic's name that is reserved for the source
 	noAutoCreate *kgo.Client // the client of a cluster that doesn't create topics automatically

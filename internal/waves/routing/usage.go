@@ -27,8 +27,8 @@ func (t *publishedUses) lacks(u waves.Use) bool {
 	return t == nil || !(*t)[u]
 }
 
-// ownUses returns what this instance's fronts have observed their clients do, such as writing to a topic or joining a group. It omits the
-// topics that don't affect the order of waves, for which the callback returns "".
+// ownUses returns what this instance's fronts have observed of their clients, such as writes to a topic or joins of a group. It omits the
+// topics that are not mirrored and the topics of drills, because no switch depends on those.
 func (s *Service) ownUses(now time.Time) (seen wavenote.Usage) {
 	if s.o.Uses == nil {
 		return seen
@@ -54,7 +54,7 @@ func (s *Service) ownUses(now time.Time) (seen wavenote.Usage) {
 	return seen
 }
 
-// allUses returns what the fronts of all instances have observed their clients use.
+// allUses returns the topics, groups and transactional ids that each client uses, as observed by the fronts of all instances.
 func (s *Service) allUses() wavenote.Usage {
 	now := time.Now()
 	all := s.ownUses(now)
@@ -65,7 +65,8 @@ func (s *Service) allUses() wavenote.Usage {
 	return all
 }
 
-// topology builds the [waves.Topology] of the given mirror's source.
+// topology describes all mirrors and waves that have the same source as the given mirror. The result says which topics and clients belong
+// to each of them, and which of them have moved.
 func (s *Service) topology(f siblingIndex, mirror string, uses []waves.Use) *waves.Topology {
 	e := &waves.Topology{Uses: uses, Topics: map[string]string{}, Moved: map[string]bool{}}
 	selections := s.layout.Load().selections
@@ -107,11 +108,13 @@ func (s *Service) publishNewUses(ctx context.Context, mirror string) error {
 	return nil
 }
 
-// usagePublisher is the background loop that writes to the ledger which topics and groups this instance's clients use, for the other
-// instances to read. The loop also removes obsolete waves and expired reservations of topic names from the ledger.
+// usagePublisher is a background loop that lists in the ledger the topics and groups that this instance's clients use, for the other
+// instances to read. The loop also removes two things from the ledger: obsolete waves, and the expired entries with which fronts had
+// reserved new topics' names for one cluster.
 type usagePublisher struct {
 	s *Service
-	// earlier has only the times Since and Missed of earlier observations. The observations themselves are in the table Options.Uses.
+	// earlier remembers two times: when the fronts began to observe their clients (Since), and when an observation was last dropped
+	// (Missed). Its list of observations stays empty, because those are in the table Options.Uses.
 	earlier     wavenote.Usage
 	publishedAt time.Time
 	claims      map[string]time.Time // when this instance first read each reservation of a topic's name
@@ -222,8 +225,8 @@ func (w *usagePublisher) inherit(now time.Time) (taken []*ledger.Note) {
 	return taken
 }
 
-// adoptGroups updates the ledger's list of the groups that have moved with each switched mirror or wave. It adds the groups that the
-// clients have begun to use since their switch.
+// adoptGroups handles consumer groups that clients begin to use after they have been switched. For each switched mirror or wave, the ledger
+// lists the groups that have moved to the destination. adoptGroups adds the new groups to that list.
 func (s *Service) adoptGroups(ctx context.Context) error {
 	f := s.siblingIndex()
 	for _, mirror := range f.names {

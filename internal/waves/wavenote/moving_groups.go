@@ -7,7 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// MoveSetNote holds the groups that move with a mirror's clients, and the other mirrors' topics that these clients read.
+// MoveSetNote holds the consumer groups that a mirror's switch moves to the destination. It also lists the topics that the switched clients
+// read, but that stay on the source.
 var MoveSetNote = ledger.Declare[MoveSet]("switch-along", ledger.PerMirror, "d50186c5").Loose()
 
 // MoveSet is the ledger note that lists which consumer groups move in a mirror's switch. It also lists the other mirrors' topics that the
@@ -21,23 +22,23 @@ type MoveSet struct {
 	Selection string `json:"selection,omitempty"`
 }
 
-// Sibling describes another mirror or wave of the same source that has been switched, or is about to be switched. It has the state of that
-// switch and the groups that move, so that other mirrors can stop syncing those groups.
+// Sibling describes a mirror or wave that has the same source as the caller's mirror, and that has been switched or is about to be. It has
+// the state of its switch, and lists the groups that this switch moves. The caller's mirror uses it to stop copying those groups' offsets.
 type Sibling struct {
 	Name   string
 	Switch ledger.Switch
 	*MoveSet
 }
 
-// Siblings returns the other mirrors and waves that have the same source as the given mirror. It includes only those for which the ledger
-// lists the groups that move ([MoveSet]). cluster is the source's cluster id.
+// Siblings returns the other mirrors and waves that have the same source as the given mirror. It includes only those that have a [MoveSet]
+// in the ledger, which is written when their switch begins. cluster is the source's cluster id.
 func Siblings(v *ledger.View, mirror, cluster string) (all []Sibling) {
 	for _, name := range v.SwitchedMirrors() {
 		if name == mirror {
 			continue
 		}
-		// If the note is unreadable, the sibling's groups are synced as if they had not moved. That is safe, because the sync never
-		// overwrites what a group's members commit.
+		// Skip a mirror or wave whose list of moved groups is unreadable. The offsets of those groups are then still copied from the source
+		// to the destination. That is safe, because copying never overwrites what a group's members have committed on the destination.
 		if moveSet, _ := MoveSetNote.Shared(v, name); moveSet != nil && moveSet.Cluster == cluster {
 			all = append(all, Sibling{name, v.Switch(name), moveSet})
 		}
@@ -45,9 +46,11 @@ func Siblings(v *ledger.View, mirror, cluster string) (all []Sibling) {
 	return all
 }
 
-// MovedGroups returns the groups that the switches of the given mirrors and waves have moved away from the source, sorted. A group counts
-// as moved once its switch has reached FENCED. MovedGroups omits the groups of an unfinished switch from a lost source. Such a switch
-// copies no offsets itself, so the normal sync of its groups must go on until the switch ends.
+// MovedGroups returns the groups whose offsets must no longer be copied from the source, sorted. These are the groups that the given
+// mirrors and waves have moved away. A group counts as moved once its switch has reached FENCED.
+//
+// The groups of an unfinished `switch --lost` are omitted. Such a switch copies no offsets itself, so the normal copying must go on until
+// the switch ends.
 func MovedGroups(siblings []Sibling) (groups []string) {
 	for _, s := range siblings {
 		if waves.Leaving(s.Switch.Switch) && !s.Switch.Lost {

@@ -7,12 +7,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// adoptedNote holds that a wave has adopted a topic. Only a topic that matches no wave's patterns can be adopted. A moved wave adopts such
-// a topic when one of its clients creates the topic, or is the first to write to it.
+// adoptedNote holds the time at which a wave adopted a topic. An adopted topic belongs to the wave although it matches no wave's patterns.
+// A wave adopts such a topic when one of its clients creates it on the destination, or is the first to write to it there.
 var adoptedNote = ledger.Declare[time.Time]("wave-topic.*", ledger.PerMirror, "14f2fcff")
 
-// Adopt returns the ledger note that assigns a topic to a wave. An instance that has read a later state of the wave's switch is sure to
-// have read this note too.
+// Adopt returns the ledger note that assigns a topic to a wave. The note goes to the same ledger partition as the states of the wave's
+// switch. So if such a state is written after the note, every instance reads the note first.
 func Adopt(wave, topic string) *ledger.Note {
 	return adoptedNote.With(topic).New(wave, time.Now().UTC())
 }
@@ -27,7 +27,8 @@ func HasAdopted(v ledger.Notes, wave, topic string) bool {
 func JustAdopted(v *ledger.View, topic string) string {
 	for _, n := range adoptedNote.With(topic).All(v) {
 		if at, _ := adoptedNote.Read(n); at != nil && time.Since(*at) < time.Minute {
-			// A note whose time is unreadable is skipped here, but [Adopted] still includes it.
+			// Only a note with a readable time can count as recent. [Adopted] doesn't need the time, and so also includes notes whose time
+			// is unreadable.
 			return n.ID
 		}
 	}

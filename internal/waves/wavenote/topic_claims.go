@@ -9,10 +9,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// claimNote holds a front's reservation of a new topic's name for one cluster.
+// claimNote holds the time at which a front reserved a new topic's name for one cluster. The reservation prevents clients from creating the
+// same topic on the other cluster too.
 var claimNote = ledger.Declare[time.Time]("wave-claim.*", ledger.PerTask, "53227ffc")
 
-// UnwrittenNote holds that a moved client's Metadata request has created a topic. Such a topic doesn't belong to either cluster yet.
+// UnwrittenNote holds the time at which a Metadata request was allowed to create a topic on the destination. The request may have come from
+// a mere consumer. So until a client writes to the topic, a producer on the source may still create the topic there instead.
 var UnwrittenNote = ledger.Declare[time.Time]("wave-unwritten", ledger.PerTopic, "53227ffc")
 
 func claimsOf(side epoch.Side) ledger.Subject[time.Time] {
@@ -32,7 +34,8 @@ func Claim(side epoch.Side, topic string) *ledger.Note {
 // claim's key has all the information.
 func Claims(v *ledger.View, side epoch.Side) []*ledger.Note { return claimsOf(side).All(v) }
 
-// Claimed returns the topic names that are reserved for the given cluster.
+// Claimed returns the names of the new topics that fronts have reserved for the given cluster. Clients on the other cluster may not create
+// these topics.
 func Claimed(v *ledger.View, side epoch.Side) map[string]bool {
 	topics := map[string]bool{}
 	for _, n := range Claims(v, side) {

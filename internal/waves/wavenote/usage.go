@@ -14,9 +14,11 @@ import (
 var (
 	// usesNote holds what the clients of an instance's fronts write and read.
 	usesNote = ledger.Declare[usesValue]("uses", ledger.PerInstance, "d50186c5").Loose()
-	// newUsesNote holds what a mirror's clients had newly used on an instance when their switch reached FENCED. It has only the topics,
-	// groups and transactional ids that the instance had not stored yet. The note's id is the mirror's name. So any instance that has read
-	// the writer's acknowledgement of FENCED has read this note too.
+	// newUsesNote holds an instance's last additions to its list of what a mirror's clients use. The instance writes it when the mirror's
+	// switch reaches FENCED, with the topics, groups and transactional ids that it had not stored yet.
+	//
+	// The note's id is the mirror's name, so the note goes to the same ledger partition as the instance's acknowledgement of FENCED. Any
+	// instance that has read that acknowledgement has therefore read the note too.
 	newUsesNote = ledger.Declare[usesValue]("uses-new.*", ledger.PerInstance, "d50186c5").Loose()
 )
 
@@ -50,8 +52,8 @@ type usesValue struct {
 	Clients []clientUses `json:"clients"`
 }
 
-// clientUses is one client's part of the ledger note about what clients use. It lists the topics, groups and transactional ids that the
-// client uses, and how long ago each use was last observed.
+// clientUses lists the topics, groups and transactional ids that one client uses, and how long ago each use was last observed. It is the
+// JSON form in which an instance stores these observations in the ledger.
 type clientUses struct {
 	clients.Client
 	// for each kind of use and each name, how many seconds before the note's At the use was last observed
@@ -112,8 +114,9 @@ func Note(instance string, s Usage, now time.Time) *ledger.Note {
 	return buildNote(usesNote, instance, s, now)
 }
 
-// NewUses returns the ledger note that lists the topics, groups and transactional ids that a mirror's clients have newly used. An instance
-// writes this note before it acknowledges that the mirror's switch is FENCED.
+// NewUses returns a ledger note with the topics, groups and transactional ids that a mirror's clients have begun to use since the
+// instance's last report. The instance writes this note before it acknowledges that the mirror's switch is FENCED. So once all instances
+// have acknowledged, the switch knows everything that the clients use.
 func NewUses(instance, mirror string, s Usage, now time.Time) *ledger.Note {
 	return buildNote(newUsesNote.With(url.PathEscape(instance)), mirror, s, now)
 }

@@ -19,7 +19,8 @@ type Wave struct {
 // MirrorOf returns the mirror that a wave is part of, according to the ledger. If name is not a wave, MirrorOf returns name.
 func MirrorOf(v ledger.Notes, name string) string {
 	if w, _ := WaveNote.Shared(v, name); w != nil {
-		// An unreadable note counts as missing, so that it causes no reassignment of topics.
+		// If the wave's note is unreadable, name doesn't count as a wave. [CanReassign] then returns false, so the wave's topics stay
+		// assigned to it.
 		return w.Of
 	}
 	return name
@@ -37,9 +38,9 @@ func CanReassign(v *ledger.View, a, b string) bool {
 	return x.Settled() && y.Settled() && x.Side == y.Side
 }
 
-// HandlesTopic reports whether the mirror or wave called name is responsible for a topic. The assignment in the ledger takes precedence, so
-// the topic goes on being mirrored whatever the configuration says. While a topic is being reassigned, both the old and the new wave are
-// responsible.
+// HandlesTopic reports whether the mirror or wave called name is responsible for a topic. The waves' patterns in s decide for a new topic.
+// For a topic that is already mirrored, the ledger names a mirror or wave, which stays responsible even if the patterns have changed. So a
+// change of configuration never interrupts the mirroring. While a topic is being reassigned, both the old and the new wave are responsible.
 func HandlesTopic(v *ledger.View, s *waves.Selection, name, topic string) (has bool) {
 	first := v.Partition(topic, 0)
 	if first == nil || first.Record == nil {

@@ -44,9 +44,9 @@ func (a *acks0Tracker) add(who zeroloss.Acks0Client, now time.Time) {
 	}
 }
 
-// ownAcks0 returns the clients that have recently written through this front with acks=0, sorted. "Recently" is measured back from the last
-// time that the source's ledger was read. So the clients don't expire while the source is down, and the report of a delayed failover still
-// names them.
+// ownAcks0 returns the clients that have recently written through this front with acks=0, sorted. "Recently" is measured from the last
+// successful read of the source's ledger, a time that stands still while the source is down. So even if the operator fails over much later,
+// the failover's report still names these clients.
 func (k *Enforcer) ownAcks0() []zeroloss.Acks0Client { return k.acks0.recent(k.o.Source.FreshAt()) }
 
 func (a *acks0Tracker) recent(now time.Time) []zeroloss.Acks0Client {

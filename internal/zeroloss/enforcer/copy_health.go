@@ -17,8 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/replication"
 )
 
-// The zero-loss journal only says how far each copy has come. This file checks whether the topic is still being mirrored, and whether the
-// destination's configs ensure that the copy keeps its records.
+// A copy that has caught up can still fail to protect its topic. This file checks that each topic is still being mirrored, and that the
+// destination's configs don't allow the copy to lose records.
 
 const (
 	// configsEvery is how often the topics' configs are read, and so how soon a change is noticed.
@@ -64,7 +64,8 @@ func (k *Enforcer) watchTopicConfigs(ctx context.Context) {
 	}
 }
 
-// rereadConfigs reads the replication configs of topics. A topic that can't be described now keeps its configs from was.
+// rereadConfigs reads the replication configs of topics. If a topic can't be described now, its configs are taken from the given previous
+// result.
 func rereadConfigs(
 	ctx context.Context,
 	cl *kgo.Client,
@@ -91,7 +92,8 @@ func (k *Enforcer) deletedOnSource(topic string) bool {
 	return f != nil && !f.Recreated
 }
 
-// checkCopy returns why a topic is unprotected although the journal shows it as protected, or "" if the topic really is protected.
+// checkCopy makes the last checks of a topic whose copy has caught up. It returns a cause if the topic is no longer mirrored, or if an
+// unclean leader election on the destination can't be ruled out. Otherwise it returns "", and zero_loss protects the topic.
 func (k *Enforcer) checkCopy(topic string) zeroloss.Cause {
 	// The destination's ledger must have the topic, and must not say that the source has deleted its original (Orphan).
 	follows := k.o.Destination.HasTopic(topic) && deletenote.Orphan(k.o.Destination, topic) == nil
@@ -115,9 +117,9 @@ func followsSource(p *ledger.Partition) bool {
 	return p.Record != nil && p.Record.State != epoch.StateFailed && p.Record.State != epoch.StateStopped
 }
 
-// warnOfConfigs adds warnings about configs that weaken a topic's protection without ending it. One of these is min.insync.replicas=1, with
-// which the copy's records may be on only one broker. That doesn't end the protection, because even a copy with a single replica counts as
-// protected.
+// warnOfConfigs adds warnings about topic configs that make a loss of records more likely, although the topic still counts as protected by
+// zero_loss. For example, with min.insync.replicas=1, only one broker may have the copy's newest records. This is only a warning, because
+// zero_loss accepts even a copy with a single replica.
 func (k *Enforcer) warnOfConfigs(t zeroloss.TopicProtection, found *verdict.Findings) {
 	known := k.topicConfigs.Load()
 	for _, c := range []struct {

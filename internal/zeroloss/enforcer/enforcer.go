@@ -1,12 +1,13 @@
-// Package enforcer carries out zero_loss for the clients of one of two clusters, which this package calls the source. Package zeroloss has
-// the rules.
+// Package enforcer carries out zero_loss for the clients of one cluster. That cluster is called the source, and the other one the
+// destination. The instances share how far the topics are copied through the journal, a topic on the destination. Package zeroloss has the
+// rules.
 //
-//   - hold.go decides which responses the front releases, and topic_names.go finds the names of their topics.
+//   - hold.go decides which held responses the front may send, and topic_names.go finds the names of their topics.
 //   - lag.go measures how long a copy has made no progress, and acks0.go tracks the clients that write with acks=0.
-//   - log_ends.go finds the end offsets that consumers are shown. front_bound.go declares to the other fronts that this front shows no
-//     higher ones.
+//   - log_ends.go finds the end offsets that consumers are shown. front_bound.go lets the other fronts know the highest end offsets that
+//     this front may have shown.
 //   - overdue.go shares with the other fronts the writes whose responses have been held for a long time.
-//   - journal_loop.go keeps the source's ledger and the destination's journal consistent.
+//   - journal_loop.go keeps the source's ledger and the journal consistent.
 //   - lift.go stores an operator's lifts.
 //   - status.go reports what is protected, and report.go what a failover has lost. copy_health.go checks the copies for the status.
 //   - transactions_decide.go records transactions in the journal, and transactions.go maintains those entries. transactions_report.go
@@ -37,7 +38,7 @@ import (
 )
 
 var (
-	// settingsNote holds which topics the fronts hold while clients use this cluster.
+	// settingsNote holds the zero_loss settings that apply while clients use this cluster.
 	settingsNote = ledger.Declare[zeroloss.LedgerSettings]("zero-loss", ledger.PerMirror, "acd489f8")
 	// liftNote holds when a front or an operator has last let clients go on without the other cluster.
 	liftNote = ledger.Declare[int64]("zero-loss-lift", ledger.PerMirror, "acd489f8")
@@ -73,10 +74,11 @@ type Options struct {
 // Enforcer carries out zero_loss in one instance, for the clients of one cluster. It decides when the front may release a held response,
 // maintains the zero-loss journal on the other cluster, and reports which topics are protected. It is safe for concurrent use.
 type Enforcer struct {
-	o               Options
-	journal         *journal.Journal
-	config          atomic.Pointer[localConfig]
-	process         atomic.Pointer[string] // an id that changes whenever the front forgets which records it has released
+	o       Options
+	journal *journal.Journal
+	config  atomic.Pointer[localConfig]
+	// a random id of this run of the front; it also changes when the field released is cleared, after the clients have left the source
+	process         atomic.Pointer[string]
 	names           topicNameCache
 	acks0           acks0Tracker
 	ends            endSync
@@ -89,15 +91,18 @@ type Enforcer struct {
 	readableAgainAt atomic.Pointer[time.Time] // when the journal last became readable again, or nil
 	compareWake     chan struct{}
 	raising         ctxsync.Lock
-	raisedClaim     int64 // identifies the failover for which raiseOffsets has succeeded; guarded by raising
+	// the sequence number of the `switch --lost` for which raiseOffsets has committed the groups' offsets; guarded by raising
+	raisedClaim int64
 
-	mu                sync.Mutex       // mu may be locked inside journal.Read, but journal.Read must not be called while mu is locked.
-	released          zeroloss.Offsets // the offsets that the front has released before they were reported as copied
-	releasedUnknown   bool             // the front has also released uncopied records whose offsets it doesn't know
-	knownFronts       map[string]bool  // the ids of the fronts that were found in the source's ledger
-	waits             map[partkey.Key]*partitionWait
-	compareRequests   map[partkey.Key]bool
-	compareRequestsAt *atomic.Int64 // receives the journal position at which compareRequests are written
+	mu              sync.Mutex       // mu may be locked inside journal.Read, but journal.Read must not be called while mu is locked.
+	released        zeroloss.Offsets // the offsets that the front has released before they were reported as copied
+	releasedUnknown bool             // the front has also released uncopied records whose offsets it doesn't know
+	knownFronts     map[string]bool  // the ids of the fronts that were found in the source's ledger
+	waits           map[partkey.Key]*partitionWait
+	compareRequests map[partkey.Key]bool
+	// compareRequests collects the partitions whose copies the mirror must check against the source again. Once they are written to the
+	// journal, the position of that entry is stored here.
+	compareRequestsAt *atomic.Int64
 }
 
 // localConfig contains the zero_loss settings from this instance's own configuration file. They may differ from the settings in force,
@@ -106,8 +111,8 @@ type localConfig struct {
 	settings  zeroloss.Settings
 	selection *zeroloss.Selection
 	digest    map[string]string // the digests of the mirror's configuration, by key
-	// fallback is used in place of the settings in the source's ledger if those can't be decoded. All lifts count as ended in fallback, so
-	// none suspends the hold. fallback never equals the value that the ledger should have, so the ledger's entry gets replaced.
+	// fallback is used if the settings in the source's ledger can't be decoded. Its EndedLifts is at the maximum, so no lift can suspend
+	// the hold. That value also differs from any valid one, so activateSettings overwrites the unreadable ledger entry.
 	fallback *zeroloss.LedgerSettings
 }
 
@@ -144,8 +149,8 @@ func (k *Enforcer) SetSettings(t zeroloss.Settings, digest map[string]string) {
 	})
 }
 
-// Journal returns the zero-loss journal, for use by the mirror into the destination. The journal's topic is read only while the Enforcer is
-// active.
+// Journal returns the zero-loss journal, the topic in which the mirror reports to the fronts how far each partition is copied. The topic is
+// read only while the Enforcer is active.
 func (k *Enforcer) Journal() *journal.Journal { return k.journal }
 
 // Active reports whether this instance's configuration or the source's ledger has zero_loss settings.
@@ -160,8 +165,8 @@ func (k *Enforcer) Protects(topic string) (covered bool) {
 		return false
 	}
 	loaded := k.journal.Read(func(s *zeroloss.State) {
-		// The journal has the zero_loss settings in force. They never select a drill's stand-in topic, so that topic counts as protected as
-		// soon as any topic is.
+		// A drill's stand-in topic is a special case, because the zero_loss settings never select it. It counts as protected whenever any
+		// settings are in force.
 		covered = s.Covers(topic) || (ledger.IsDrillTopic(topic) && !s.Settings.None())
 	})
 	// The source's ledger has a copy of the settings, which a front follows if it can't read the journal.
@@ -177,7 +182,8 @@ func (k *Enforcer) storedLifts() zeroloss.Lift {
 	if auto, _ := liftNote.Shared(k.o.Source, k.o.Mirror); auto != nil { // A note that can't be decoded doesn't lift the hold.
 		l.Auto = *auto
 	}
-	// An instance that was frozen may store its lift after a lift with a higher number has ended. That must not lower the number.
+	// Each lift has a higher number than the one before. But a delayed write can overwrite the stored number with an older one. So use at
+	// least the number of the last lift that has ended.
 	if p, _ := settingsNote.Shared(k.o.Source, k.o.Mirror); p != nil {
 		l.Auto = max(l.Auto, p.EndedLifts.Auto)
 	}

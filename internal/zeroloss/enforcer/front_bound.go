@@ -11,49 +11,53 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// boundNote holds the position in the journal beyond which a front shows nothing. The zero-loss journal, on the destination, says how far
-// each partition is copied. Fronts that can't read the journal use each other's bounds, in the source's ledger, to agree on a log's end
-// offset.
+// boundNote holds the position in the journal beyond which a front shows nothing. The zero-loss journal is a topic on the destination that
+// says how far each partition is copied. With this note, its bound, a front promises to show consumers no end offset from a later journal
+// entry. Fronts that can't read the journal use each other's notes to agree on a log's end offset.
 var boundNote = ledger.Declare[zeroloss.FrontBound]("zero-loss-bound", ledger.PerInstance, "5678b828")
 
-// idleAfter is how long a front must have served no protected topic before it stores its bound, its position in the zero-loss journal. An
-// idle front stores the bound in advance, because it can't do so once its site is lost or disconnected from the source. Without that bound,
-// the other fronts could never determine a log's end offset.
+// idleAfter is how long a front must have served no protected topic before it declares, in the source's ledger, the highest end offsets
+// that it may have shown. While the destination is unreachable, the other fronts can't show a log's end without this declaration, because
+// the end must never go back. An idle front declares in advance, because it can't do so once its site is lost or cut off from the source.
 const idleAfter = 10 * time.Second
 
-// ownBound is a front's in-memory state for maintaining its bound. The bound is an entry in the source's ledger, and declares to the other
-// fronts how far this front has read the copies' progress. ownBound tracks unconfirmed writes of that entry, and whether the front is idle.
+// ownBound is a front's in-memory state for maintaining its bound. A bound is a ledger entry in which a front promises to show consumers no
+// newer progress of the copies than it has read so far. Other fronts need the promise to show a log end that never goes back. ownBound
+// tracks unconfirmed writes of the entry, and whether the front is idle.
 type ownBound struct {
-	// pending is the lowest journal position of a bound that may be stored in the ledger, although this instance has not read it back. It
-	// is 0 if there is no such bound.
+	// pending is the journal position in a bound whose write to the ledger has begun, but is not confirmed yet. After several attempts, it
+	// is that of the first. It is 0 if there is no such write.
 	pending atomic.Int64
-	used    atomic.Bool // a response has depended on the journal since the last check
+	used    atomic.Bool // the front has handled a protected topic since maintainBound last cleared this flag
 	wake    chan struct{}
 }
 
-// boundAllows reports whether the front may use the progress in s. It may not if s is beyond the front's bound, the journal position that
-// the front has declared in the source's ledger. In that case, boundAllows triggers the removal of the bound.
+// boundAllows reports whether the front may show clients the copied offsets in s. The front may have promised the other fronts to use the
+// zero-loss journal only up to a certain position, its bound. If s is newer than that, boundAllows returns false, and triggers the
+// withdrawal of the promise.
 func (k *Enforcer) boundAllows(s *zeroloss.State) bool {
 	if !k.bound.used.Load() {
 		k.bound.used.Store(true)
 	}
-	// Load pending first, because it is cleared once the note can be read from the ledger.
+	// Check for a write in progress first, and read the ledger second. In the opposite order, a write that completes in between would be
+	// missed by both.
 	pending := k.bound.pending.Load()
 	// The error is ignored, because no front relies on a bound that can't be decoded.
 	stored, _ := boundNote.Shared(k.o.Source, k.ownNoteID)
 	// s.At is how far the front has read the journal. The front must respect a bound as soon as the write of the bound has begun.
 	beyondPending := pending > 0 && s.At > pending
 	if beyondPending || (stored != nil && s.At > stored.At) {
-		// The front has read the journal beyond its bound. Other fronts rely on that bound for the log's end offset, so it must be removed
-		// first (Z17).
+		// The front has promised the other fronts to use the journal only up to its bound, but has now read further. It must delete the
+		// bound from the ledger before it uses the newer entries (Z17).
 		wake(k.bound.wake)
 		return false
 	}
 	return true
 }
 
-// maintainBound keeps the front's journal position (its bound) in the source's ledger while the front is idle or can't read the journal,
-// and removes it otherwise. It runs until ctx ends.
+// maintainBound stores and removes the front's bound, until ctx ends. The bound is a promise, in the source's ledger, to use the zero-loss
+// journal only up to a certain position. Other fronts need it to show a log end that never goes back. The bound is stored while the front
+// is idle or can't read the journal.
 func (k *Enforcer) maintainBound(ctx context.Context) {
 	var failing bool
 	for used := time.Now(); backoff.SleepOrWake(ctx, pollInterval, k.bound.wake); {
@@ -67,8 +71,8 @@ func (k *Enforcer) maintainBound(ctx context.Context) {
 		err := k.putNotes(ctx, note)
 		leaving, _ := k.clientsLeaving()
 		firstFailure := err != nil && !failing
-		// A note without a value is a tombstone, which removes the bound. Responses wait for this removal, so its first failure is logged,
-		// unless the clients are leaving the source anyway.
+		// A note without a value withdraws the front's promise not to use newer progress reports. Responses that depend on those reports
+		// wait until this write succeeds. So log the first failure, unless the clients are leaving the source anyway.
 		clientsBeginToWait := firstFailure && !leaving && note.Value == nil
 		if clientsBeginToWait && ctx.Err() == nil {
 			k.o.Logger.Warn("the answers about protected topics wait until this instance can write to the source's ledger", "err", err)
@@ -83,8 +87,9 @@ func (k *Enforcer) maintainBound(ctx context.Context) {
 	}
 }
 
-// dueBound returns the ledger note that stores or removes the front's bound, its declared position in the zero-loss journal. It returns nil
-// if no write is needed. A front that has never read the journal doesn't replace the bound that its previous process has stored.
+// dueBound returns the ledger note that stores or removes the front's bound, or nil if no write is needed. The bound is a promise to the
+// other fronts to use the zero-loss journal only up to a certain position. A front that has never read the journal doesn't replace the
+// bound of its previous process.
 func (k *Enforcer) dueBound(idle bool) *ledger.Note {
 	stored, _ := boundNote.Shared(k.o.Source, k.ownNoteID) // A bound that can't be decoded is replaced.
 	// unsure says that an earlier write of a bound may have succeeded without being read back.
@@ -92,8 +97,8 @@ func (k *Enforcer) dueBound(idle bool) *ledger.Note {
 	fetchOverdue := k.journal.FetchOverdue()
 	needed := idle || fetchOverdue
 	if leaving, _ := k.clientsLeaving(); leaving || !needed {
-		// A busy front that can read the journal needs no bound. A front whose clients have left the source keeps no bound either, because
-		// clients that a switch brings back would have to wait for its removal.
+		// A stored bound stops the front from using newer journal entries. So a busy front that can read the journal must have none. The
+		// bound is also removed when the clients leave the source. Otherwise clients that switch back would have to wait for its removal.
 		if stored != nil || unsure {
 			return boundNote.Tombstone(k.ownNoteID)
 		}
@@ -106,11 +111,12 @@ func (k *Enforcer) dueBound(idle bool) *ledger.Note {
 		}
 		surelyStored := stored != nil && !unsure
 		if surelyStored && (idle || stored.At == s.At) {
-			// An idle front keeps its stored bound. A busy front needs a new bound only if it has read more of the journal, because its
-			// responses would otherwise have to wait.
+			// The stored bound can stay. A busy front replaces its bound once it has read more of the journal, because it may not send
+			// responses that depend on entries beyond the bound.
 			return
 		}
-		// The journal's state can't change during this callback. So no response is released by a later state before pending is set.
+		// Setting pending makes the front respect the new bound at once. No journal entry is applied during this callback, so the front
+		// can't have used a later entry by then.
 		k.bound.pending.CompareAndSwap(0, s.At)
 		b.At = s.At
 		if fetchOverdue {
@@ -126,8 +132,8 @@ func (k *Enforcer) dueBound(idle bool) *ledger.Note {
 	return boundNote.New(k.ownNoteID, zeroloss.FrontBound{At: b.At})
 }
 
-// dropStaleBounds removes from the source's ledger the bounds (declared journal positions) of fronts that are no longer registered. That is
-// always safe, because the other fronts draw no conclusion from a missing bound.
+// dropStaleBounds deletes from the source's ledger the [zeroloss.FrontBound] of each front that is no longer registered. Deleting one is
+// always safe. Without it, the other fronts assume that its front may have shown consumers any end offset.
 func (u *journalUpkeep) dropStaleBounds(ctx context.Context) error {
 	var gone []*ledger.Note
 	if all := boundNote.All(u.o.Source); len(all) > 0 {

@@ -11,9 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// requiredOffset returns the lowest offset that a group may have after a failover, given that a transaction has committed o. If the
-// failover that claim identifies has stored where the partition's copy ends, that end limits the result. Otherwise the result is o's
-// offset, because a protected transaction has read only records that the destination has.
+// requiredOffset returns the offset that a group must at least have after a failover, given that a transaction has committed o. This is
+// normally o's offset, because a protected transaction has read only records that the destination has. If the failover has stored a lower
+// end for the partition's copy, the result is that end. The parameter claim is the sequence number of the `switch --lost`.
 func (k *Enforcer) requiredOffset(o zeroloss.GroupOffset, claim int64) int64 {
 	if has := k.keptPartition(o.Key()); has != nil && k.failedOverState(o.Key(), claim) != nil {
 		return min(o.Offset, has.End)
@@ -30,18 +30,19 @@ func (k *Enforcer) failedOverState(key partkey.Key, claim int64) *ledger.Partiti
 	return nil
 }
 
-// syncedAtFailover reports whether the failover that claim identifies has made its final copy of the groups' offsets for a partition.
+// syncedAtFailover reports whether a `switch --lost` has made its final copy of the groups' offsets for a partition. The parameter claim is
+// the sequence number of that switch.
 func (k *Enforcer) syncedAtFailover(key partkey.Key, claim int64) bool {
 	r := k.failedOverState(key, claim)
 	return r != nil && groupreport.Read(k.o.Destination, key.Topic, key.Partition).OfLastFailover(r.Work())
 }
 
-// raiseOffsets commits the offsets of the groups' last transactions on the destination, wherever the failover itself has not copied the
-// groups' offsets. That happens for a topic that clients wrote on the destination all along. It also happens for a topic that had moved to
-// the source so recently that nothing was mirrored back yet.
+// raiseOffsets gives groups on the destination the offsets that transactions have committed for them on the source. It skips the partitions
+// whose group offsets the failover has copied itself. That leaves topics which were not being mirrored to the destination. Either their
+// producers were on the destination all along, or they had only just moved to the source.
 //
-// Each wave calls raiseOffsets before its clients can commit offsets. Once a call has succeeded for the failover that claim identifies,
-// later calls change nothing.
+// Each wave calls raiseOffsets before its clients can commit offsets. The parameter claim is the sequence number of the `switch --lost`.
+// After one successful call, further calls with the same number do nothing.
 func (k *Enforcer) raiseOffsets(ctx context.Context, claim int64, journalled []zeroloss.GroupOffset) {
 	if k.raising.Acquire(ctx) != nil {
 		return

@@ -17,21 +17,25 @@ import (
 
 var _ zeroloss.ReleasePolicy = (*Enforcer)(nil)
 
-// partitionWait records since when responses have been waiting for one partition's copy, and for which offsets the oldest of them waits. A
-// front uses it to detect that the copy has stalled.
+// partitionWait describes the held responses that are waiting for one partition's records to be copied. It has the time at which the
+// waiting began, and the offsets that the oldest response needs. A front uses it to detect that the copy has stalled.
 type partitionWait struct {
 	zeroloss.Need
-	since, until      time.Time // when a response first had to wait, and until when a response may still be waiting
-	lookupRequestedAt time.Time // when the front last requested a search for the partition, if no instance mirrors it yet
-	// compareRequest receives the journal position of a request to compare the copy with the source. The comparison ends the wait, because
-	// the source may have lost the records that the response waits for.
+	since, until time.Time // when a response first had to wait, and until when a response may still be waiting
+	// when the front last asked the mirror to look for this partition on the source, because no instance mirrors it yet
+	lookupRequestedAt time.Time
+	// compareRequest is set when, after some waiting, the front asks the mirror to catch up with the source's current end. It has the
+	// position of that request in the zero-loss journal. The source may have lost the awaited records, which would then never be copied. So
+	// the wait also ends once the mirror has caught up.
 	compareRequest *atomic.Int64
 }
 
 const (
-	// abandonedAfter is the time after which a wait is forgotten if no client has retried.
+	// abandonedAfter is how long a partitionWait is kept after its last held response has timed out. A client that retries its request
+	// renews the entry.
 	abandonedAfter = 30 * time.Second
-	// maxWait limits how long one response counts as waiting, because a client with a very long timeout may have disconnected.
+	// maxWait caps the request timeout that a partitionWait takes into account. Otherwise a client that has disconnected could, with a very
+	// long timeout, make the partition appear to block clients for that long.
 	maxWait     = 15 * time.Minute
 	lookupEvery = time.Second
 )
@@ -39,8 +43,8 @@ const (
 // Position implements [zeroloss.ReleasePolicy].
 func (k *Enforcer) Position() int64 { return k.journal.Position() }
 
-// Passes implements [zeroloss.ReleasePolicy]. It compares n, the offsets that must be copied before a response is released, with the
-// progress that the zero-loss journal reports for the partition.
+// Passes implements [zeroloss.ReleasePolicy]. It returns true if the partition is copied up to the offsets in n, or if the hold doesn't
+// apply to the partition.
 func (k *Enforcer) Passes(n *zeroloss.Need) (passes bool) {
 	if !k.resolveTopic(n) {
 		return !k.Active() // The topic's name is not known yet, so the topic may be protected.
@@ -54,13 +58,14 @@ func (k *Enforcer) Passes(n *zeroloss.Need) (passes bool) {
 			return // Neither the journal, nor the source's ledger, nor this instance's configuration protects the topic.
 		}
 
-		// This front may have declared to the other fronts that it uses the journal only up to a certain position, its bound. It must
-		// remove that bound before it uses later entries. The other fronts' bounds may also contain progress that this front has not read.
+		// Fronts exchange bounds through the source's ledger. A bound is a front's promise to use the journal only up to a certain
+		// position, and may list the copied offsets at that position. This front must respect its own bound. It may also use the offsets
+		// that the other fronts list.
 		boundAllows := k.boundAllows(s)
 		safe := s.Satisfies(n) || k.ends.bounds.Load().Satisfies(s, n)
 		switch {
 		case safe && (boundAllows || !f.Holds(n.Key)):
-			// The destination has the records. The front's own bound allows their release, or the partition is not held anyway.
+			// The destination has the records. Sending them breaks no promise to the other fronts, or the partition is not held anyway.
 			passes = true
 			return
 		case k.movedToDestination(n.Topic):
@@ -68,20 +73,23 @@ func (k *Enforcer) Passes(n *zeroloss.Need) (passes bool) {
 			passes = true
 			return
 		case safe:
-			// The response waits only until the front has removed its bound, so this doesn't count as a stall of the copy.
+			// The records are copied, but the front must first withdraw its promise not to use newer journal entries. The copy is not at
+			// fault, so don't track this wait.
 			return
 		}
 
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		// A failover's report relies on this front's final status in the journal, which is built under the same lock. So once the clients
-		// are leaving the source, only copied records are released.
+		// Once the clients are leaving the source, the front must pass on no more uncopied records. It then reports those that it has
+		// passed on, and the failover relies on that list being final. The list is built under the same lock, so no record can slip in
+		// between.
 		if leaving, _ := k.clientsLeaving(); !f.Holds(n.Key) && !leaving {
 			// The partition is not held, for example during a lift. The front remembers the offsets that it releases, so that a failover's
 			// report can name any loss.
 			k.released.Raise(n.Key, n.Safe)
 			if n.Stable > s.Part(n.Key).Stable {
-				// The consumer relies on transaction markers, which may lie anywhere below the log's end.
+				// The response also reveals how its transactions have ended, but their markers are not copied yet. The markers may lie
+				// anywhere below the log's end, so remember that end.
 				k.released.Raise(n.Key, n.End)
 			}
 			passes = true
@@ -102,26 +110,27 @@ func (k *Enforcer) resolveTopic(n *zeroloss.Need) bool {
 	return n.Topic != ""
 }
 
-// ended reports whether the copy has reached the offsets that w waits for, or has been compared with the source as w has requested.
+// ended reports whether the copy has reached the offsets that w waits for. It is also true if the mirror has caught up with the source's
+// end at w's request, because the source may have lost the awaited records.
 func (w *partitionWait) ended(s *zeroloss.State) bool {
 	return s.Satisfies(&w.Need) || s.Compared(w.Key, w.compareRequest)
 }
 
-// trackWait records that a response waits for a partition's copy. If only a new comparison of the copy with the source can end the wait,
-// trackWait requests that comparison. The caller must hold mu.
+// trackWait records that a response waits for its records to be copied. For some responses, the copied offsets alone can't show that the
+// wait is over. trackWait then asks the mirror to look up the source's current end, and to report when the copy has reached it. The caller
+// must hold mu.
 func (k *Enforcer) trackWait(s *zeroloss.State, n *zeroloss.Need) {
 	if n.Ask == nil && s.NeedsComparison(n) {
-		// The response has no offset, or shows a shorter log than was earlier reported as copied. The reported progress may be about other
-		// records, such as those of an earlier topic of the same name. So request, through the journal, that the copy is compared with the
-		// source again (Z4).
+		// The copied offsets can't be trusted for this response. Either the response contains no offset, or the source's log now ends below
+		// them, as when the topic was created anew. So ask the mirror to check its copy against the source again (Z4).
 		n.Ask = k.compareRequestsAt
 		k.compareRequests[n.Key] = true
 		wake(k.compareWake)
 	}
 	if n.Ask == nil && n.Unsure && s.Part(n.Key).Safe >= n.Safe {
-		// The records are copied, but the response doesn't show whether their transaction has ended. The transaction may stay open for a
-		// long time, so request a comparison with the source instead of waiting for the marker. Such requests are frequent, so they are
-		// only sent in the next round of monitorHold.
+		// The records are copied, but their transaction may stay open for a long time, so the response can't wait for its marker. Instead,
+		// ask the mirror to catch up with the source's current end. If the marker exists already, that copies it too. Such requests are
+		// frequent, so they are only sent in the next round of monitorHold.
 		n.Ask = k.compareRequestsAt
 		k.compareRequests[n.Key] = true
 	}
@@ -146,8 +155,8 @@ func (w *partitionWait) extend(until time.Time) {
 	}
 }
 
-// requestLookupIfNew makes the mirror search the source for w's partition, if no instance has announced in the journal that it mirrors the
-// partition. The caller must hold mu.
+// requestLookupIfNew handles responses that wait for a partition which no instance mirrors yet, as in a new topic. It asks the mirror to
+// look for new partitions on the source now, instead of at its next regular search. The caller must hold mu.
 func (k *Enforcer) requestLookupIfNew(s *zeroloss.State, w *partitionWait) {
 	if s.At > 0 && s.Part(w.Key).History == "" && time.Since(w.lookupRequestedAt) > lookupEvery {
 		w.lookupRequestedAt = time.Now()
@@ -156,8 +165,9 @@ func (k *Enforcer) requestLookupIfNew(s *zeroloss.State, w *partitionWait) {
 	}
 }
 
-// sendCompareRequests writes to the journal the collected requests to compare copies with the source, and retries each write until it
-// succeeds. An entry is always written after the responses that wait for it have arrived from the source.
+// sendCompareRequests asks the mirror to check the partitions in k.compareRequests against the source again. It writes each request to the
+// zero-loss journal, and retries until the write succeeds. A request is written only after the front has received the responses that caused
+// it, so the check covers their records.
 func (k *Enforcer) sendCompareRequests(ctx context.Context) {
 	for {
 		if !ctxsync.Wait(ctx, k.compareWake) {
@@ -180,8 +190,8 @@ func (k *Enforcer) sendCompareRequests(ctx context.Context) {
 	}
 }
 
-// sweepWaits forgets the waits that have ended. It returns the partitions whose responses have waited for a long time, sorted, and whether
-// the front may lift the hold by itself.
+// sweepWaits removes from k.waits the partitions for whose copies no response is waiting any more. It returns a sorted list of the
+// partitions whose copies have kept responses waiting for a long time. It also reports whether the front may lift the hold by itself.
 func (k *Enforcer) sweepWaits() (keys []partkey.Key, mayLift bool) {
 	k.journal.Read(func(s *zeroloss.State) {
 		f := k.frontState(s)
@@ -189,16 +199,16 @@ func (k *Enforcer) sweepWaits() (keys []partkey.Key, mayLift bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		for key, w := range k.waits {
-			// A wait that was not removed would be reported as a stall, or would make go_on lift the hold. All waits end when the clients
-			// leave the source.
+			// Remove the entry if no response waits any more, as when the clients leave the source. A leftover entry would be reported as a
+			// stalled copy, and could trigger an automatic lift.
 			if leaving || k.waitEnded(f, s, key, w) {
 				delete(k.waits, key)
 				continue
 			}
 			k.requestLookupIfNew(s, w)
 			if w.compareRequest == nil && time.Since(w.since) >= zeroloss.LagsAfter {
-				// Request a comparison with the source. The source may have lost the records, and then no progress of the copy would ever
-				// end the wait.
+				// Responses have waited for this partition for a while. The source may have lost their records, which would then never be
+				// copied. So ask the mirror to report when it has caught up with the source's current end.
 				w.compareRequest = k.compareRequestsAt
 				k.compareRequests[key] = true
 			}
@@ -215,7 +225,8 @@ func (k *Enforcer) sweepWaits() (keys []partkey.Key, mayLift bool) {
 	return keys, mayLift
 }
 
-// waitEnded reports whether responses have stopped waiting for a partition's copy. The caller must hold mu.
+// waitEnded reports whether w is obsolete, because no held response is waiting any more for the partition's records to be copied. The
+// caller must hold mu.
 func (k *Enforcer) waitEnded(f zeroloss.FrontState, s *zeroloss.State, key partkey.Key, w *partitionWait) bool {
 	switch {
 	case !f.Holds(key):
@@ -231,8 +242,9 @@ func (k *Enforcer) waitEnded(f zeroloss.FrontState, s *zeroloss.State, key partk
 // pollInterval is how often the Enforcer checks for changes of which it gets no notification.
 const pollInterval = 200 * time.Millisecond
 
-// monitorHold does the work that must continue while the destination is unreachable. It detects stalled copies, lifts the hold if go_on
-// allows that, and makes the front check its held responses again. It runs until ctx ends or the Enforcer is no longer active.
+// monitorHold does the work that must continue while the destination is unreachable. It detects stalled copies, lifts the hold if the
+// settings allow automatic lifts (go_on), and makes the front check its held responses again. It runs until ctx ends or the Enforcer is no
+// longer active.
 func (k *Enforcer) monitorHold(ctx context.Context) {
 	var lift zeroloss.Lift
 	var settings *zeroloss.LedgerSettings
@@ -262,8 +274,8 @@ func (k *Enforcer) monitorHold(ctx context.Context) {
 	}
 }
 
-// liftAutomatically stores a lift in the source's ledger, because responses have waited too long. No response is released before the lift
-// is stored. So the lift applies to every front, and survives a restart.
+// liftAutomatically lifts the hold, because responses have waited too long for their records to be copied. The lift is stored in the
+// source's ledger, so it applies to every front and survives a restart. The responses stay held until the lift is stored.
 func (k *Enforcer) liftAutomatically(ctx context.Context, cause partkey.Key) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -274,8 +286,8 @@ func (k *Enforcer) liftAutomatically(ctx context.Context, cause partkey.Key) {
 	}
 }
 
-// updateReportData maintains the data that a failover's report needs from this front: the other fronts' ids, and the offsets that were
-// released before they were copied. The offsets are kept until the clients have left the source.
+// updateReportData maintains the data that a failover's report needs from this front: the other fronts' ids, and the offsets of uncopied
+// records that this front has acknowledged or shown. The offsets are kept until the clients have left the source.
 func (k *Enforcer) updateReportData() {
 	var lifted bool
 	k.journal.Read(func(s *zeroloss.State) { lifted = k.storedLifts().After(s.EndedLifts) })
@@ -289,16 +301,16 @@ func (k *Enforcer) updateReportData() {
 	for id := range acks {
 		k.knownFronts[id] = true
 	}
-	if !leaving { // A topic that has moved with its wave was completely copied at that time, so its offsets are not needed.
+	if !leaving { // A topic is copied completely when its wave moves to the destination. So k.released no longer needs the topic.
 		maps.DeleteFunc(k.released, func(topic string, _ map[int32]int64) bool { return k.movedBefore(topic, math.MaxInt64) })
 	}
 
-	// claim identifies a `switch --lost` that is under way, whose report still needs the offsets that this front has released before they
-	// were copied. claim is 0 after a planned switch, and once such a failover has ended.
+	// While a `switch --lost` is under way, claim is its sequence number, and its report still needs k.released. The number is 0 once that
+	// switch has ended, and after a planned switch.
 	clientsHaveLeft := leaving && claim == 0
 	if clientsHaveLeft && (len(k.released) > 0 || k.releasedUnknown) {
-		// The front forgets the offsets that it has released, because a failback may give those offsets to other records. A new process id
-		// shows the other instances that the front has forgotten them.
+		// Forget which uncopied records the front has acknowledged or shown, because a failback may give their offsets to other records.
+		// The front also takes a new id, as if it had restarted, so that the other instances know that the list is gone.
 		k.released = zeroloss.Offsets{}
 		k.releasedUnknown = false
 		k.newProcess()

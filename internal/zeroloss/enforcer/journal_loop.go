@@ -19,15 +19,19 @@ const (
 	dropEvery = 10 * time.Second
 )
 
-// journalUpkeep is the state of the goroutine that maintains the zero-loss journal, the topic on the destination that fronts decide by. The
-// goroutine reports this front's status, puts zero_loss settings into force, and removes fronts and topics that no longer exist.
+// journalUpkeep is the state of the goroutine that maintains the zero-loss journal. The journal is a topic on the destination, from which
+// fronts learn which responses to hold. The goroutine reports this front's status, puts zero_loss settings into force, and removes fronts
+// and topics that no longer exist.
 type journalUpkeep struct {
 	*Enforcer
-	missingSince  map[string]time.Time // for each front that has a status in the journal but is in neither ledger, since when that is so
+	// A front is missing if it has a status in the journal, but is registered in neither ledger. missingSince has the time at which each
+	// such front was first noticed.
+	missingSince  map[string]time.Time
 	lastDropCheck time.Time
 }
 
-// maintainJournal repeats the maintenance steps that need the destination, until ctx ends.
+// maintainJournal keeps the zero-loss journal, a topic on the destination, up to date until ctx ends. It writes the fronts' statuses and
+// changed settings, and removes obsolete topics and fronts.
 func (k *Enforcer) maintainJournal(ctx context.Context) {
 	u := &journalUpkeep{Enforcer: k, lastDropCheck: time.Now()}
 	for ctx.Err() == nil {
@@ -64,7 +68,8 @@ func (u *journalUpkeep) reportStatus(ctx context.Context) error {
 	case !listed:
 		return nil // The destination's ledger doesn't list this front yet.
 	case u.config.Load().settings.None():
-		// A front whose configuration lacks zero_loss reports no status. Other instances record in the journal that it may hold nothing.
+		// A front whose configuration lacks zero_loss reports no status. Other instances report on its behalf that it can't be relied on to
+		// hold responses.
 		return nil
 	case !u.registered()[u.o.ID]:
 		// The ledgers don't show yet that this front's configuration has zero_loss, so other instances would overwrite its status.
@@ -79,7 +84,9 @@ func (u *journalUpkeep) reportStatus(ctx context.Context) error {
 		defer u.mu.Unlock()
 		_, claim := u.clientsLeaving()
 		if u.releasedUnknown {
-			claim = 0 // The front has released records without knowing their offsets, so it can't give a failover a complete list.
+			// The front has acknowledged uncopied records whose offsets it doesn't know. A status with a claim would declare its list of
+			// such offsets complete, so send none.
+			claim = 0
 		}
 		f := u.frontState(s)
 		f.Acks0 = acks0
@@ -105,9 +112,9 @@ func (k *Enforcer) agreedSettings() *zeroloss.Settings {
 	return &f.settings
 }
 
-// withPlanner calls f with a planner that contains what the instance has read from the journal and both ledgers. It doesn't call f if that
-// data may be outdated, or if a switch is under way. Callers use the planner to change the zero_loss settings in force or to end lifts,
-// which requires current data.
+// withPlanner calls f with a [zeroloss.UpkeepPlanner], which works out the writes that change the zero_loss settings or end a lift. The
+// planner is filled with what this instance has read from the two clusters. If that data may be outdated, or if a switch is under way,
+// withPlanner doesn't call f.
 func (u *journalUpkeep) withPlanner(f func(zeroloss.UpkeepPlanner)) {
 	st := u.o.Source.Switch(u.o.Mirror)
 	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() {
@@ -137,7 +144,8 @@ func (u *journalUpkeep) withPlanner(f func(zeroloss.UpkeepPlanner)) {
 	})
 }
 
-// activateSettings puts changed zero_loss settings into force, and ends lifts. It updates the source's ledger first, and then the journal.
+// activateSettings puts changed zero_loss settings into force, and ends any lift that is due to end. It first updates the source's ledger.
+// Then it writes a [zeroloss.Activation] to the destination.
 func (u *journalUpkeep) activateSettings(ctx context.Context) error {
 	var note *ledger.Note
 	var b *zeroloss.Activation
@@ -188,8 +196,9 @@ func (k *Enforcer) partitionCounts(ctx context.Context, wanted func(topic string
 	return found, nil
 }
 
-// reportForOtherFronts writes the journal entries for fronts that can't report their own status, because they run without zero_loss or are
-// gone. A front counts as gone only if both ledgers have been read to their ends since it was first found missing.
+// reportForOtherFronts writes status entries on behalf of fronts that run without zero_loss or are gone. A front seems to be gone if
+// neither cluster's ledger lists it. reportForOtherFronts then reads both ledgers to their ends, and checks again before it writes the
+// entry.
 func (u *journalUpkeep) reportForOtherFronts(ctx context.Context) error {
 	var entries, gone []zeroloss.Entry
 	u.withPlanner(func(known zeroloss.UpkeepPlanner) { entries, gone = known.DueFrontEntries() })
@@ -213,15 +222,15 @@ func (u *journalUpkeep) reportForOtherFronts(ctx context.Context) error {
 	return u.journal.Append(ctx, entries...)
 }
 
-// isUnregistered reports whether a front is in neither ledger. This second check is needed because the front's registration may have been
-// read since the front was found missing.
+// isUnregistered reports whether a front is listed in neither ledger. The caller has already found the front missing, but from outdated
+// copies of the ledgers. Reading them to their ends may have brought in the front's registration.
 func (k *Enforcer) isUnregistered(source, destination ledger.SyncedView, front string) bool {
 	_, registered := k.registeredIn(source.View(), destination.View())[front]
 	return !registered
 }
 
-// dropMovedTopics removes from the journal the topics that have moved to the destination with a wave, because no instance would report
-// progress for them again.
+// dropMovedTopics removes from the zero-loss journal the topics that have moved to the destination with a wave. These topics are no longer
+// mirrored to the destination, so their entries would never be updated again.
 func (u *journalUpkeep) dropMovedTopics(ctx context.Context) error {
 	var topics []string
 	if u.bothHaveClients() {

@@ -18,7 +18,9 @@ func (k *Enforcer) Grace() time.Duration {
 	return 0
 }
 
-// updateStalls updates the data behind Stalled and Grace. waiting says whether any response has been waiting for a long time.
+// updateStalls records whether clients are blocked, and when the destination's zero-loss journal became unreadable or readable again.
+// Stalled and Grace use these values to decide whether writes are refused. The parameter says whether any response has long been waiting
+// for its records to be copied.
 func (k *Enforcer) updateStalls(waiting bool) {
 	if k.journal.Err() == nil {
 		if k.unreadableSince.Swap(nil) != nil {
@@ -30,8 +32,9 @@ func (k *Enforcer) updateStalls(waiting bool) {
 	k.stalls.Store(waiting || k.unreadableSince.Load() != nil)
 }
 
-// Lag implements [zeroloss.ReleasePolicy]. If the partition's copy lags, the call itself shows that a client is still waiting. So Lag also
-// postpones the expiry of the partition's entry in k.waits.
+// Lag implements [zeroloss.ReleasePolicy]. It returns how long responses have been waiting for the copy of n's partition. Lag is called for
+// clients' requests, so a call shows that a client still wants the partition. If the copy lags, Lag therefore keeps the partition's entry
+// in k.waits from expiring as abandoned.
 func (k *Enforcer) Lag(n *zeroloss.Need) (lag time.Duration) {
 	if !k.Active() || !k.resolveTopic(n) {
 		return 0
@@ -47,7 +50,9 @@ func (k *Enforcer) Lag(n *zeroloss.Need) (lag time.Duration) {
 				w.extend(time.Now())
 			}
 		}
-		if unreadable && !f.MayLiftHold() { // With go_on, requests must be allowed to wait, because only a waiting response triggers the lift.
+		if unreadable && !f.MayLiftHold() {
+			// An unreadable journal counts as lag, which soon makes the front refuse writes. The exception is a front that may lift the
+			// hold by itself. It must let writes wait, because only a waiting response triggers the lift.
 			lag = max(lag, zeroloss.LagsAfter)
 			if since := k.unreadableSince.Load(); since != nil {
 				lag = max(lag, time.Since(*since))

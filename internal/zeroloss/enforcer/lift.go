@@ -15,10 +15,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// An operator's lift is stored in the same way as a front's automatic lift. So, unlike `switch --lost`, it says nothing about which cluster
-// the clients should use.
+// This file carries out `lockstep lift`. The command stores the same ledger entry as a front's automatic lift, and this entry only suspends
+// the hold. Unlike `switch --lost`, it doesn't change which cluster the clients use.
 
-// timedLiftNote holds until when a lift lasts even if the copy has caught up.
+// timedLiftNote holds the earliest time at which a lift may end. Without this note, a lift can end as soon as the other cluster is
+// reachable again.
 var timedLiftNote = ledger.Declare[timedLift]("zero-loss-lasting", ledger.PerMirror, "14f2fcff")
 
 // timedLift is the ledger entry of a `lockstep lift --for`. It keeps the hold suspended until a given time, even if the other cluster has
@@ -29,10 +30,13 @@ type timedLift struct {
 	By    string    `json:"by,omitempty"`
 }
 
-// activeTimedLift returns the ledger entry of a `lockstep lift --for` that must not end yet, or nil. This entry is written before the
-// lift's own entry (liftNote), and to the same ledger partition. So a caller that has already read the lift can't miss its duration.
+// activeTimedLift returns the ledger entry of a `lockstep lift --for` whose time has not run out, or nil.
+//
+// That command writes two entries to the same ledger partition: first this one, and then the lift itself (liftNote). So a caller that has
+// read the lift has also read how long it lasts.
 func (k *Enforcer) activeTimedLift() *timedLift {
-	l, _ := timedLiftNote.Shared(k.o.Source, k.o.Mirror) // A note that can't be decoded is ignored, so that the protection returns.
+	// A note that can't be decoded is ignored, so that it can't keep the hold lifted.
+	l, _ := timedLiftNote.Shared(k.o.Source, k.o.Mirror)
 	switch p := k.ledgerSettings(); {
 	case l == nil:
 		return nil // No operator has ordered a lift with a duration.
@@ -59,7 +63,8 @@ const (
 type LiftRequest struct {
 	// ForMillis makes the lift last for at least this many milliseconds.
 	ForMillis int64 `json:"for_ms,omitempty"`
-	// End cancels the duration of an earlier lift. A request with End doesn't lift the hold.
+	// End cancels the minimum duration of an earlier lift. The hold then resumes once the copies have caught up. A request with End starts
+	// no new lift.
 	End bool   `json:"end,omitempty"`
 	By  string `json:"by,omitempty"`
 }
@@ -83,7 +88,8 @@ type LiftedCluster struct {
 	OtherResponds bool   `json:"other_answers"`
 }
 
-// Lift carries out r for each Enforcer whose source has clients. It returns an error only if r has succeeded for none of them.
+// Lift lifts the hold on each cluster that has clients, or ends a timed lift if r.End is set. Each [Enforcer] is responsible for one
+// cluster. Lift returns an error only if it has succeeded on no cluster.
 func Lift(ctx context.Context, enforcers []*Enforcer, r LiftRequest) (*LiftReport, error) {
 	switch {
 	case r.ForMillis < 0 || r.ForMillis > MaxLiftDuration.Milliseconds():
@@ -131,8 +137,8 @@ func (k *Enforcer) storeLift(ctx context.Context, r LiftRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, liftTimeout)
 	defer cancel()
 	name := k.o.Direction.From
-	// Reading the ledger to its end shows that it is reachable, and brings in the newest lift. The returned snapshot is not needed, because
-	// no decision below depends on an entry being absent.
+	// Reading the ledger to its end shows that it is reachable, and brings in the newest lift. The returned SyncedView is needed only by
+	// code that acts on a missing entry, which this function doesn't do.
 	if _, err := k.o.Source.Sync(ctx, time.Now()); err != nil {
 		return control.Error{
 			Kind:  control.Unavailable,
@@ -169,8 +175,9 @@ func (k *Enforcer) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
 		return nil, control.Error{Kind: control.Refused, Cause: err.Error()}.Advise(
 			"give the command to an instance of the newest release; %s shows them", problem.Run("instances"))
 	}
-	// A new lift takes effect only if its number is above those of all earlier lifts. The ledger may have kept the lower of two concurrent
-	// lifts, and clocks differ, so the journal's numbers are considered too.
+	// Each lift has a number, normally the current time in milliseconds. A new lift takes effect only if its number is above all earlier
+	// ones, but clocks differ, so look up the highest number so far. The ledger alone is not enough, because of two concurrent lifts it may
+	// have kept the lower. So also use the numbers that fronts have reported in the zero-loss journal.
 	known := k.storedLifts()
 	k.journal.Read(func(s *zeroloss.State) { known = known.Join(s.ReportedLifts).Join(s.EndedLifts) })
 	now := time.Now()

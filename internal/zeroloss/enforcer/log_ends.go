@@ -14,12 +14,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// At a broker, a log's end offset never goes back (KIP-207), and sarama resets a group whose offset lies beyond the end. Fronts show the
-// end of the copy as the log's end, and each front reads that offset from the zero-loss journal at its own pace. So before a front responds
-// to a request for the end offset, it makes sure that no other front has shown a higher one (Z17).
+// Clients expect that a log's end offset never goes back (KIP-207). For example, sarama resets a group whose offset lies beyond the end.
+// Fronts show the end of the copy as the log's end, and each front reads that offset from the zero-loss journal at its own pace. So before
+// a front responds to a request for the end offset, it makes sure that no other front has shown a higher one (Z17).
 //
-// To make this possible, a front that is idle or can't read the journal stores a bound in the source's ledger. The bound is a journal
-// position beyond which that front uses no entries.
+// Normally the front does so by reading the journal to its end. If that is impossible, it needs to know how far each other front has read.
+// So a front that is idle or can't read the journal stores its position in the source's ledger, and promises to use no later entry. This
+// promise is called a bound.
 
 // endSync is the state with which a front makes sure that it shows no lower log end offset than another front has shown. It tracks when the
 // zero-loss journal and the source's ledger were last read to their ends, and how far the other fronts have read the journal.
@@ -38,22 +39,22 @@ func (e *endSync) init() {
 	}
 }
 
-// boundsSnapshot is an in-memory copy of the other fronts' bounds: their declarations, in the source's ledger, of how far they have read
-// the copies' progress. A front uses it to find the highest end offset that another front may have shown. It includes every bound that was
-// written before the time in its field synced.
+// boundsSnapshot is an in-memory copy of each other front's [zeroloss.FrontBound], as read from the source's ledger. A front uses it to
+// find the highest end offset that another front may have shown to consumers. The field synced is a time, and the copy includes all that
+// was written before then.
 type boundsSnapshot struct {
 	zeroloss.FrontBounds
 	synced time.Time
 }
 
-// logSyncer reads a topic, the zero-loss journal or the ledger, to its end on demand, and remembers when it last did so. Callers use it to
-// make sure that their data is newer than a client's request. Concurrent callers share one read.
+// logSyncer reads one topic to its end on demand, and remembers when it last did so. The topic is either the zero-loss journal or the
+// ledger. Callers use it to make sure that their data is newer than a client's request. Concurrent callers share one read.
 type logSyncer struct {
 	began atomic.Pointer[time.Time] // when the last successful read began
 	wake  chan struct{}
 }
 
-// syncedSince reports whether everything that was written before t has been read. If not, it triggers a new read.
+// syncedSince reports whether a successful read of the topic to its end has begun after t. If not, it triggers a new read.
 func (r *logSyncer) syncedSince(t time.Time) bool {
 	read := r.began.Load().After(t)
 	if !read {
@@ -62,9 +63,9 @@ func (r *logSyncer) syncedSince(t time.Time) bool {
 	return read
 }
 
-// syncDelay is the pause before each read of the journal or the ledger to its end. During the pause, the records of most held responses are
-// copied, so that these responses no longer need the read. The pause also makes the read's start time later than the time of the client's
-// request, even with a coarse clock.
+// syncDelay is the pause before each read of the zero-loss journal or the ledger to its end. A ListOffsets response needs such a read only
+// while its offset is not copied yet, and the pause is usually long enough for the copy. A read counts only if it began after the client's
+// request, which the pause ensures even with a coarse clock.
 const syncDelay = 20 * time.Millisecond
 
 func (r *logSyncer) run(ctx context.Context, read func(context.Context, time.Time) error, done func()) {
@@ -74,7 +75,8 @@ func (r *logSyncer) run(ctx context.Context, read func(context.Context, time.Tim
 			r.began.Store(&began)
 		}
 		cancel()
-		done() // After a failure, each response that is still held triggers a new read.
+		// done makes the front check its held responses again. If the read has failed, each response that still needs it triggers another.
+		done()
 	}
 }
 
@@ -83,8 +85,7 @@ func (k *Enforcer) End(n *zeroloss.Need) (end zeroloss.VisibleEnd) {
 	if !k.resolveTopic(n) {
 		return end
 	}
-	// The following values are loaded before the journal's state and the lifts are read, so that the state and the lifts are at least as
-	// new.
+	// Load these values before the journal's state and the ledger's lifts are read below. Then those can't be older than these values say.
 	others := k.ends.bounds.Load()
 	exact := !n.Asked.IsZero()
 	current := k.journal.Err() == nil
@@ -100,12 +101,12 @@ func (k *Enforcer) End(n *zeroloss.Need) (end zeroloss.VisibleEnd) {
 			end = others.Highest(s, n.Key)
 			switch {
 			case !k.boundAllows(s) && exact:
-				// The client has requested the log's end offset. But this front has read the journal beyond its declared bound, on which
-				// other fronts rely.
+				// This front has promised the other fronts to use the journal only up to a certain position, but has read further. It must
+				// not give the client an end offset until it has withdrawn that promise.
 				end.Known = false
 			case current:
-				// This front can read the journal, and has read it since the client's request for the end offset, if there was one. So it
-				// has all progress that other fronts may have shown, and it doesn't need their bounds.
+				// This front is up to date with the journal. So no other front can have shown consumers a higher end offset, whatever the
+				// other fronts have declared.
 				end.Known = true
 			}
 		}
@@ -114,47 +115,51 @@ func (k *Enforcer) End(n *zeroloss.Need) (end zeroloss.VisibleEnd) {
 	return end
 }
 
-// predatesFailover reports whether end may date from an earlier period in which clients used the source. The clients have used the other
-// cluster since, and may have read beyond end there. The journal keeps such old progress until the destination mirrors the partition again.
+// predatesFailover reports whether end, the reported end of a partition's copy, may be too old to show to consumers. Suppose that the
+// clients have moved from the source to the other cluster and back. They may have read further while they were away. But until the
+// partition is mirrored from the source again, the reported end is still the one from before they left.
 //
-// While the clients were away, the source was itself a copy. p is the partition's entry in the source's own ledger, or nil if the partition
-// never was a copy. The ledger has that copy's end offset only once the partition has failed over to the source, but returning clients can
-// read the partition earlier.
+// While the clients were away, the source's partition was itself a copy. p is its entry in the source's ledger, or nil if it never was a
+// copy. The entry has an offset to compare with only once the partition has failed over to the source. Returning clients can read earlier
+// than that, and until then the result is true.
 func predatesFailover(end zeroloss.VisibleEnd, p *ledger.Partition) bool {
 	if p == nil || p.Record == nil {
 		return false
 	}
 	r := p.Record
 	if r.State != epoch.StateStopped {
-		return true // The source's partition has not failed over yet, so the ledger has no end offset with which to compare end.
+		// The clients are returning to this cluster, but the partition is still a copy here. So the ledger doesn't say yet where that copy
+		// ends.
+		return true
 	}
-	// An end below the offset at which the partition has failed over may date from the earlier period.
+	// Left.Offset is where the log ended when the clients returned to this cluster. A lower end may date from before they left.
 	return r.Left != nil && min(end.Safe, end.Stable) < r.Left.Offset
 }
 
-// syncJournal reads the journal to its end whenever End needs that, until ctx ends. syncLedger does the same for the source's ledger, which
-// End needs even while the journal is readable, because the ledger has the lifts.
+// syncJournal reads the zero-loss journal to its end whenever [Enforcer.End] needs current data, until ctx ends. syncLedger does the same
+// for the source's ledger. Reading the journal alone is not enough, because lifts are stored in the ledger.
 func (k *Enforcer) syncJournal(ctx context.Context) {
 	k.ends.journal.run(ctx, func(ctx context.Context, _ time.Time) error { return k.journal.Sync(ctx) }, k.o.Recheck)
 }
 
 func (k *Enforcer) syncLedger(ctx context.Context) {
 	k.ends.ledger.run(ctx, func(ctx context.Context, t time.Time) error {
-		// The result is not needed. End compares the time of this read with the time of each request, and then looks at the ledger itself.
+		// The result is not needed. [Enforcer.End] only checks that this read began after its client's request, and then looks at the
+		// ledger itself.
 		_, err := k.o.Source.Sync(ctx, t)
 		return err
 	}, func() { wake(k.ends.ledgerSynced) })
 }
 
-// followBounds keeps k.ends.bounds up to date from the source's ledger, until ctx ends. A front's bound says how far that front has read
-// the zero-loss journal.
+// followBounds keeps k.ends.bounds up to date from the source's ledger, until ctx ends. Each other front's [zeroloss.FrontBound] limits the
+// end offsets which that front may have shown to consumers.
 func (k *Enforcer) followBounds(ctx context.Context) {
 	fronts := map[string]bool{}
 	for backoff.SleepOrWake(ctx, pollInterval, k.ends.ledgerSynced) {
 		now := &boundsSnapshot{synced: *k.ends.ledger.began.Load()}
 		if !k.journal.FetchOverdue() {
-			// Fronts that have gone are forgotten only while the journal can be read. Otherwise such a front may have shown higher offsets
-			// than this front has read.
+			// Forget departed fronts only while the journal is readable. While it is unreadable, they must stay in the list, because they
+			// may have shown consumers higher end offsets than this front knows.
 			clear(fronts)
 		}
 		maps.Copy(fronts, k.registered())
@@ -166,8 +171,8 @@ func (k *Enforcer) followBounds(ctx context.Context) {
 			}
 		})
 		for _, i := range k.o.Source.Instances() {
-			// Ignore the bound of an instance whose release doesn't store bounds. Such a bound may be left over from a newer release that
-			// ran under the same id.
+			// An instance may have been downgraded to a release that doesn't maintain a [zeroloss.FrontBound]. Ignore any bound that the
+			// newer release has left behind under the same id.
 			fronts[i.ID] = fronts[i.ID] && i.SupportsBounds()
 		}
 		delete(fronts, k.o.ID)

@@ -11,12 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/overdue"
 )
 
-// overdueNote holds the appended batches whose responses a front has held for long.
+// overdueNote holds the batches whose acknowledgements a front has held for a long time. The source's broker has appended them, but their
+// producers may have timed out. Other fronts use the list to detect a producer that reuses such a batch's sequence number.
 var overdueNote = ledger.Declare[[]overdue.Batch]("zero-loss-overdue", ledger.PerInstance, "7b27f804").Loose()
 
 const (
-	// maxSharedBatches limits the batches in a front's ledger note, to keep the note below [ledger.MaxNoteBytes]. Older batches are then
-	// known only to this front.
+	// maxSharedBatches is the most batches that a front lists in its overdueNote, so that the note stays below [ledger.MaxNoteBytes]. If
+	// the front has more, it shares only the newest with the other fronts.
 	maxSharedBatches = 4000
 	// pausePerBatch is the pause after each write of the ledger note, for each batch in the note. It limits these writes to about 150 kB a
 	// second.
@@ -38,7 +39,7 @@ func (k *Enforcer) publishOverdue(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	// If the note can't be decoded, producers are no worse off than at a plain broker.
+	// If the note can't be decoded, it is ignored. A reused sequence number may then go undetected, as it does without Lockstep.
 	inherited, _ := overdueNote.Value(now, k.ownNoteID)
 	k.overdue.Add(inherited...)
 	for pause := pollInterval; backoff.SleepOrWake(ctx, pause, k.overdue.Changed()); {
@@ -69,7 +70,8 @@ func (k *Enforcer) putNotes(ctx context.Context, notes ...*ledger.Note) error {
 	return k.o.Writer.PutNotes(ctx, notes...)
 }
 
-// followOverdue loads the other fronts' overdue batches from the source's ledger whenever they change, until ctx ends.
+// followOverdue loads the other fronts' lists of overdue batches from the source's ledger whenever they change, until ctx ends. A batch is
+// overdue if the broker has appended it, but its producer may have given up waiting for the acknowledgement.
 func (k *Enforcer) followOverdue(ctx context.Context) {
 	for was := []*ledger.Note{nil}; ctx.Err() == nil; {
 		changed := k.o.Source.Changed()
@@ -80,7 +82,8 @@ func (k *Enforcer) followOverdue(ctx context.Context) {
 			var all []overdue.Batch
 			for _, n := range notes {
 				if some, _ := overdueNote.Shared(k.o.Source, n.ID); some != nil {
-					// If a note can't be decoded, producers are no worse off than at a plain broker.
+					// A note that can't be decoded is skipped. A reused sequence number may then go undetected, as it does without
+					// Lockstep.
 					all = append(all, *some...)
 				}
 			}

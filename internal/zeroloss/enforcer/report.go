@@ -16,12 +16,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// finalStatusWait is how long a failover's report waits for the fronts to report which offsets they have released.
+// finalStatusWait is how long a failover's report waits for each front to say which uncopied records it has acknowledged or shown.
 const finalStatusWait = time.Second
 
 // Report returns what a failover to the destination has lost, as data and as text. It must be called after the partitions have failed over.
-// st is the switch's state after the fronts have begun to make requests wait. r is nil if nothing can be determined. The text is empty too
-// if zero_loss is not configured.
+// st is the switch's state after the fronts have begun to make requests wait. If the loss can't be determined, r is nil and the text says
+// why. If zero_loss is not configured, both results are empty.
 func (k *Enforcer) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Report, text string) {
 	if !k.Active() {
 		return nil, ""
@@ -38,7 +38,8 @@ func (k *Enforcer) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Rep
 	if err != nil {
 		return nil, "Zero loss can't be confirmed, because the destination's ledger can't be read to its end."
 	}
-	sourceReadAt := k.o.Source.FreshAt() // This time must be taken before the lifts are read.
+	// The report states that it knows of all lifts up to this time. So take the time first, and read the lifts afterwards.
+	sourceReadAt := k.o.Source.FreshAt()
 	facts := k.ledgerFacts()
 	facts.PartitionCounts = k.reportedTopics(current, st.Claim)
 	k.journal.Read(func(s *zeroloss.State) { r = s.Report(facts, st.Claim, k.keptPartition) })
@@ -47,8 +48,8 @@ func (k *Enforcer) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Rep
 	return r, reportText(r, sourceReadAt, k.uncoverableClause()) + acks0Text(r.Acks0)
 }
 
-// reportedTopics returns the topics that a failover's report must mention, with their numbers of partitions. Partitions whose ledger
-// entries can't be read are counted too. claim identifies the failover.
+// reportedTopics returns the topics that the report of a failover's losses must mention, with their numbers of partitions. Partitions whose
+// ledger entries can't be read are counted too. The parameter claim is the sequence number of the `switch --lost`.
 func (k *Enforcer) reportedTopics(v ledger.SyncedView, claim int64) map[string]int32 {
 	counts := map[string]int32{}
 	for topic := range v.Topics() {
@@ -69,8 +70,8 @@ func (k *Enforcer) reportedTopics(v ledger.SyncedView, claim int64) map[string]i
 	return counts
 }
 
-// awaitFinalStatuses waits until every front has reported in the journal which offsets it has released. It returns at once if any front has
-// not acknowledged st, the switch's state, because reports from only some of the fronts are of no use.
+// awaitFinalStatuses waits until every front has reported which uncopied records it has acknowledged or shown. It returns at once if any
+// front has not confirmed st, the switch's state, because reports from only some of the fronts are of no use.
 func (k *Enforcer) awaitFinalStatuses(ctx context.Context, st epoch.Switch) {
 	ctx, cancel := context.WithTimeout(ctx, finalStatusWait)
 	defer cancel()

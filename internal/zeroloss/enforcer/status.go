@@ -45,8 +45,8 @@ func (k *Enforcer) earlierReleases() map[string]bool {
 	return holds
 }
 
-// unlessLifted returns the clause that warns of a lift which this instance may have missed. sourceReadAt is when the instance last read the
-// source's ledger, and may be zero.
+// unlessLifted returns a caveat to append to a sentence of the status or of a failover's report. The caveat says that somebody may have
+// lifted the hold unnoticed. sourceReadAt is when this instance last read the source's ledger, and may be zero.
 func unlessLifted(sourceReadAt time.Time) string {
 	if sourceReadAt.IsZero() {
 		return ", unless somebody has lifted the hold on the source"
@@ -66,22 +66,22 @@ func (k *Enforcer) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	facts := k.ledgerFacts()
 	config := k.config.Load()
 	var inForce zeroloss.Settings
-	var holds bool // Writes would wait if the journal could not be read.
+	var holds bool // whether the hold is in force, so that an unreadable journal would block writes
 	loaded := k.journal.Read(func(s *zeroloss.State) {
 		z.Topics = append(z.Topics, s.Topics(facts)...)
 		inForce = s.Settings
 		switch f := k.frontState(s); {
 		case f.LedgerSettings == nil || f.Lift.After(f.LedgerSettings.EndedLifts):
-			// No write waits: the source's ledger has no settings, or has a lift that is newer than those that have ended.
+			// No write waits: the source's ledger has no zero_loss settings, or the hold is lifted.
 		case f.MayLiftHold():
-			// With go_on, the front lifts the hold by itself when writes have waited for long.
+			// Writes don't wait for long, because the settings let the front lift the hold by itself.
 		default:
-			// If the journal has no settings, the front holds by the settings in the source's ledger. Otherwise it holds once a partition
-			// has caught up, and HoldFrom is 0 until then.
+			// The hold is in force once the first copy has caught up (HoldFrom is set). It is also in force if the zero-loss journal has no
+			// settings, because the front then follows those in the source's ledger.
 			holds = s.Settings.None() || s.HoldFrom > 0
 		}
 	})
-	// Add the topics that are in the ledgers but not yet in the journal. missing is the cause that they get.
+	// The ledgers may have selected topics that are not listed yet. Add them as unprotected, with the reason that is chosen here.
 	missing := zeroloss.NotBegun
 	if p := k.ledgerSettings(); p != nil && facts.Lift.After(p.EndedLifts) {
 		missing = zeroloss.Lifted
@@ -97,8 +97,8 @@ func (k *Enforcer) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 			if named[name] || !config.selection.Covers(name) {
 				continue // The topic is listed already, or this instance's zero_loss settings don't select it.
 			}
-			// A topic that only the source's ledger has is not mirrored to the destination yet, or any more. It is listed only while the
-			// journal is unread or the hold is lifted, which are then the causes to show.
+			// A topic that only the source's ledger has is not being mirrored to the destination now. It is listed only if the zero-loss
+			// journal has not been read, or if the hold is lifted.
 			if !loaded || k.o.Destination.HasTopic(name) || missing == zeroloss.Lifted {
 				z.Topics = append(z.Topics, zeroloss.TopicProtection{Name: name, Cause: missing})
 				named[name] = true
@@ -115,9 +115,9 @@ func (k *Enforcer) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	sourceUnreadable := time.Since(sourceReadAt) > timing.LedgerSilentAfter
 	for i := range z.Topics {
 		t := &z.Topics[i]
-		// The journal doesn't show whether a protected topic is still mirrored, or with which configs, so checkCopy checks that. checkCopy
-		// is also called for a topic that seems to be catching up, although the source has deleted it. Such a copy never catches up, so it
-		// needs another cause.
+		// A topic that counts as protected so far may no longer be mirrored, or may have unsafe configs, so checkCopy checks both.
+		// checkCopy also handles a topic that the source has deleted. Its copy will never catch up, so the status must not say that it is
+		// merely behind.
 		if t.Protected || (t.Cause == zeroloss.Behind && deletenote.Orphan(k.o.Destination, t.Name) != nil) {
 			t.Cause = k.checkCopy(t.Name)
 			t.Protected = t.Cause == ""

@@ -22,8 +22,8 @@ type topicNameCache struct {
 	wake          chan struct{}
 }
 
-// unauthorizedTopic stands in for the name of a topic that Lockstep's user may not describe, and so can't mirror. zero_loss never selects
-// this name.
+// unauthorizedTopic is cached as the name of a topic that Lockstep's user may not describe, and so can't mirror. Without a name, the
+// topic's responses would stay held. This name lets them pass, because zero_loss protects no topic that begins with "__".
 const unauthorizedTopic = "__hidden"
 
 // knownName returns the name for a topic id from the ledgers or the cache, or "" if the id still has to be looked up.

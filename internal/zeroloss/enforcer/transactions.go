@@ -17,8 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// txnUpkeep is the state of the goroutine that maintains the transactions in the zero-loss journal. The goroutine determines from when
-// transactions count as protected, and removes the producers and offsets that no failover needs any more.
+// txnUpkeep is the state of the background goroutine for zero_loss.transactions. The goroutine declares transactions protected once a
+// failover could no longer tear any of them apart. It also removes old entries about transactions from the zero-loss journal, the topic in
+// which fronts record them.
 type txnUpkeep struct {
 	journalUpkeep
 	earlier earlierTxns
@@ -27,20 +28,22 @@ type txnUpkeep struct {
 	oldPosition        int64 // a journal position that was reached at least producersEvery ago
 }
 
-// checkTime is the moment at which a periodic clean-up of the zero-loss journal last ran, both by the clock and as a position in the
-// journal. The next run is scheduled from it, and removes only entries from before that position.
+// checkTime says when a periodic clean-up last ran. The clean-up removes old entries from the zero-loss journal, the topic in which fronts
+// record transactions. The next run is scheduled by the clock time, and removes only entries from before the stored position.
 type checkTime struct {
 	when time.Time
 	at   int64 // the journal's position at that time
 }
 
-// earlierTxns tracks the transactions that began before every front held every topic. The zero-loss journal has incomplete entries for
-// them. So transactions count as protected only after these have ended, and the destination has their markers and offsets (Z15).
+// earlierTxns tracks the transactions that began before the hold was in force at all fronts and for all topics. Fronts have recorded such
+// transactions only in part, so a failover could tear them apart. Transactions count as protected only once all the earlier ones have
+// ended, and the destination has their markers and offsets (Z15).
 type earlierTxns struct {
-	at   int64                      // the journal position from which every front held every topic; 0 until then
+	// the position in the zero-loss journal at which the hold was found to be fully in force; 0 until then
+	at   int64
 	open kadm.DescribedTransactions // the transactions that were open at that position, and still are
-	// ends has how far each partition was copied when the last of these transactions had ended. A partition is removed once all
-	// transactions below that offset have their markers copied.
+	// ends has an offset for each partition: how far it was copied when the last of these transactions ended. The map's entry is deleted
+	// once every transaction below its offset has its marker copied.
 	ends            map[partkey.Key]int64
 	ended           time.Time // when the last of these transactions was found to have ended; zero until then
 	groupsCheckedAt time.Time // when the copy of the groups' offsets was last checked
@@ -50,8 +53,9 @@ const (
 	// groupsEvery is the least time between two checks of whether the groups' offsets are copied, because each check goes over all
 	// partitions.
 	groupsEvery = 500 * time.Millisecond
-	// offsetsEvery is how often the journal's group offsets are compared with the source. It limits the time in which a failover could undo
-	// the reset of a group's offsets.
+	// offsetsEvery is how often the group offsets that fronts have recorded for transactions are compared with the source. If somebody
+	// resets a group to a lower offset, the recorded offset must be removed. Until that happens, a failover would move the group forward
+	// again.
 	offsetsEvery = 2 * time.Second
 	// producersEvery is the least time for which the journal remembers a producer's last transaction.
 	producersEvery = time.Minute
@@ -84,8 +88,8 @@ func (k *Enforcer) maintainTransactions(ctx context.Context) {
 	}
 }
 
-// unseal makes the journal accept entries about transactions again, once the clients are back on the source. A failover seals the journal,
-// which then ignores all such entries.
+// unseal lets fronts record transactions again once the clients are back on the source. A failover had sealed the zero-loss journal, the
+// topic in which they are recorded, so that new entries about transactions were ignored.
 func (u *txnUpkeep) unseal(ctx context.Context) error {
 	var seq int64
 	settled, due := true, false
@@ -98,8 +102,8 @@ func (u *txnUpkeep) unseal(ctx context.Context) error {
 	u.withPlanner(func(known zeroloss.UpkeepPlanner) {
 		// The clients use the source, no failover is taking them away, and no switch is under way.
 		clientsBack := known.ClientsOnSource && !leaving && settled
-		// A switch state that is no newer than the seal may be from before the failover. It must not end the seal, on which the failover
-		// relies.
+		// The seal has the sequence number of the switch that wrote it. If the ledger has no higher number, this instance may be seeing the
+		// state from before the failover. The seal must then stay, because the failover needs the recorded outcomes to be final.
 		due = clientsBack && known.Journal.Sealed > 0 && seq > known.Journal.Sealed
 	})
 	if !due {
@@ -108,16 +112,16 @@ func (u *txnUpkeep) unseal(ctx context.Context) error {
 	return u.journal.Append(ctx, zeroloss.Entry{Unseal: seq})
 }
 
-// awaitEarlierTxns does the next step towards the journal entry that declares transactions protected. That entry must wait until the
-// destination has the transactions that began before the fronts held responses (Z15).
+// awaitEarlierTxns declares transactions protected as soon as that is true. Some transactions may have begun before the hold was in force,
+// and the destination must have these first (Z15). The function is called repeatedly, and keeps its progress in u.earlier.
 func (u *txnUpkeep) awaitEarlierTxns(ctx context.Context) (err error) {
 	e := &u.earlier
 	var due, idle bool
 	var held int64
 	u.withPlanner(func(known zeroloss.UpkeepPlanner) {
 		s := known.Journal
-		// The entry is due if transactions should be protected but are not yet. This instance's copy of the ledger must also contain every
-		// lift that the journal lists as ended. Otherwise that copy is outdated.
+		// Go on only if transactions should be protected but are not yet. Also require that this instance knows of every lift that has
+		// ended. If it doesn't, its copy of the source's ledger is outdated.
 		due = s.TxnProtectionDue() && !s.EndedLifts.After(known.Lift)
 		switch {
 		case !due || !known.ClientsOnSource:
@@ -134,8 +138,8 @@ func (u *txnUpkeep) awaitEarlierTxns(ctx context.Context) (err error) {
 		if !due || e.at != 0 {
 			return // No wait is needed, or it has already begun.
 		}
-		// The wait begins once every front holds every topic (Z15). A source without clients needs no such hold. Clients can get there
-		// without a lift only by a planned switch, which leaves no records uncopied.
+		// Once the hold is fully in force, begin to wait for the transactions that are open (Z15). If the source has no clients, begin at
+		// once. Clients can come to the source only by a planned switch, which leaves no records uncopied, or with the hold lifted.
 		if idle || s.AllHeld(zeroloss.LedgerFacts{Lift: known.Lift, Registered: known.Registered}, u.deletedOnSource) {
 			held = s.At
 		}
@@ -166,8 +170,9 @@ func (u *txnUpkeep) awaitEarlierTxns(ctx context.Context) (err error) {
 	return u.journal.Append(ctx, zeroloss.Entry{TxnsProtectedFrom: e.at})
 }
 
-// checkEarlierTxnsEnded queries the source's coordinators for the transactions that began before the hold, and sets u.earlier.ended once
-// all of them have ended. On the first call of a wait, held is the journal position at which the wait begins. On later calls it is 0.
+// checkEarlierTxnsEnded checks whether the transactions that began before the hold have ended on the source, and if so sets
+// u.earlier.ended. The first call lists the open transactions, and later calls check only those. In the first call, the parameter held is
+// the position in the zero-loss journal at which the hold was fully in force. In later calls it is 0.
 func (u *txnUpkeep) checkEarlierTxnsEnded(ctx context.Context, held int64) error {
 	e := &u.earlier
 	adm := kadm.NewClient(u.o.Client)
@@ -178,7 +183,7 @@ func (u *txnUpkeep) checkEarlierTxnsEnded(ctx context.Context, held int64) error
 	ids := slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool {
 		_, was := e.open[id]
 		if held == 0 && !was {
-			return true // Drop the transaction from the list. It has begun after the wait did, so the hold protects it.
+			return true // The transaction was not open at the first call. So it began under the hold, and need not be waited for.
 		}
 		// Also drop the transactions with which Lockstep writes the ledger.
 		return strings.HasPrefix(id, ledger.TransactionalIDPrefix)
@@ -210,7 +215,8 @@ func (u *txnUpkeep) checkEarlierTxnsEnded(ctx context.Context, held int64) error
 }
 
 // hasMembersOnDestination reports whether any of the source's groups has members on the destination. Offsets can't be copied to such a
-// group. A cluster that comes back after it was lost keeps its former members until their sessions time out.
+// group. This happens if the destination had the clients before it was lost: when it comes back, it keeps their memberships until the
+// sessions time out.
 func (u *txnUpkeep) hasMembersOnDestination(ctx context.Context) (bool, error) {
 	listed, err := kadm.NewClient(u.o.Client).ListGroups(ctx)
 	if err != nil {
@@ -241,9 +247,9 @@ func (u *txnUpkeep) describeOpenTxns(ctx context.Context, ids []string) (kadm.De
 	return all, err
 }
 
-// runIfDue calls f for a periodic clean-up whose last run is recorded in l, and then updates l. f gets the journal position of that last
-// run. A run is due when the interval every has passed. It is skipped unless the clients use the source and no failover has sealed the
-// journal.
+// runIfDue calls f for a periodic clean-up, if the given interval has passed since the run that l describes. It then updates l. f gets the
+// position that the zero-loss journal had at the previous run. The clean-up runs only while clients use the source, and never while a
+// failover has frozen the recorded transactions (see [zeroloss.Seal]).
 func (u *txnUpkeep) runIfDue(l *checkTime, every time.Duration, f func(s *zeroloss.State, at int64)) {
 	if time.Since(l.when) < every {
 		return
@@ -256,8 +262,9 @@ func (u *txnUpkeep) runIfDue(l *checkTime, every time.Duration, f func(s *zerolo
 	})
 }
 
-// forgetOffsets removes from the journal the group offsets that were replaced outside of a transaction. Otherwise a failover would undo the
-// reset of a group's offsets.
+// forgetOffsets removes outdated group offsets from the zero-loss journal, where fronts record the offsets that transactions commit. An
+// offset is outdated once a later commit or a reset has replaced it. A failover raises each group to its recorded offsets, so an outdated
+// one would undo a reset.
 func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
 	var offsets []zeroloss.GroupOffset
 	u.runIfDue(&u.offsets, offsetsEvery, func(s *zeroloss.State, at int64) {
@@ -265,7 +272,8 @@ func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
 			offsets = append(offsets, slices.DeleteFunc(slices.Clone(list), func(o zeroloss.GroupOffset) bool { return o.Intent > at })...)
 		}
 	})
-	// An offset is stable only once its transaction's marker has been written. Until then, a group's first offset appears to be missing.
+	// Require stable offsets. Otherwise, until a transaction's marker is written, a group that has never committed before would seem to
+	// have no offset.
 	onSource := fetchOffsets(kadm.RequireStable(ctx), kadm.NewClient(u.o.Client), offsets)
 	passed := []zeroloss.GroupOffset{}
 	offsets = slices.DeleteFunc(offsets, func(o zeroloss.GroupOffset) bool {
@@ -273,16 +281,16 @@ func (u *txnUpkeep) forgetOffsets(ctx context.Context) error {
 		if known && at > o.Offset {
 			passed = append(passed, o)
 		}
-		// The journal forgets the offsets that stay in the list, which are those of groups that were reset or deleted. Returning true
-		// removes an offset from the list, so that the journal keeps it.
+		// Keep in the slice only the offsets of groups that were reset or deleted. These offsets are deleted from the zero-loss journal
+		// below.
 		switch {
 		case !known:
 			return true // The source has not returned the group's offset.
 		case at >= o.Offset:
 			return true // The group has not been reset. If it has committed a higher offset, the destination is checked below.
 		}
-		// A group without an offset may still be waiting for the commit marker of a recent transaction. o.Intent is the journal position at
-		// which that transaction's EndTxn was announced.
+		// If the group has no offset, it may have been deleted, or the commit marker may not be written yet. So keep the recorded offset if
+		// its transaction is recent.
 		return at < 0 && o.Intent > u.oldPosition
 	})
 	onDestination := fetchOffsets(ctx, kadm.NewClient(u.o.DestinationClient), passed)

@@ -28,13 +28,14 @@ func (k *Enforcer) Decides() (decides bool) {
 	if decides {
 		return true
 	}
-	// If neither the journal nor the source's ledger provides zero_loss settings, the configuration file decides. So an instance that has
-	// just started records every commit.
+	// An instance that has just started may not have read the zero_loss settings in force yet. It then goes by its configuration file, so
+	// that it doesn't fail to record a transaction in the meantime.
 	neitherRead := !loaded && k.ledgerSettings() == nil
 	return neitherRead && k.config.Load().settings.Transactions
 }
 
-// recordTimeout limits one attempt to record a step of a transaction, so that a lift is noticed between the attempts.
+// recordTimeout limits one attempt to store a transaction's offsets or outcome on the destination. Between the attempts, the front checks
+// whether the hold was lifted.
 const recordTimeout = timing.AutoLiftAfter / 2
 
 // Record implements [zeroloss.TxnRecorder].
@@ -61,8 +62,9 @@ func (k *Enforcer) HasNewerIntent(st zeroloss.TxnStep) (newer bool) {
 	return newer
 }
 
-// Await implements [zeroloss.TxnRecorder]. It returns false if a failover has begun by the time the write is stored, because the failover
-// may have read the ledger before that write.
+// Await implements [zeroloss.TxnRecorder]. It waits until the channel is closed, which signals that a write to the destination's ledger is
+// done, or until the hold is lifted. It then returns true. The exception is a write that completes after a failover has begun, because the
+// failover may have missed it.
 func (k *Enforcer) Await(ctx context.Context, stored <-chan struct{}) bool {
 	for since := time.Now(); !k.checkLifted(ctx, since); {
 		select {
@@ -83,8 +85,8 @@ func (k *Enforcer) checkLifted(ctx context.Context, waitsSince time.Time) bool {
 	var goOnSet bool
 	k.journal.Read(func(s *zeroloss.State) { goOnSet = k.frontState(s).MayLiftHold() })
 	leaving, _ := k.clientsLeaving()
-	// The setting go_on puts availability first: the front lifts the hold when a request has waited for too long. It must not do so once
-	// the clients are leaving the source, because the destination would lack what it then acknowledges.
+	// The setting go_on puts availability first: the front lifts the hold when a request has waited for too long. The front must not do so
+	// once the clients are leaving the source. It would then acknowledge writes that the destination lacks.
 	mayLift := goOnSet && !leaving
 	if mayLift && time.Since(waitsSince) >= timing.AutoLiftAfter && k.Decides() {
 		k.liftAutomatically(ctx, partkey.Of(journal.Topic, 0))
@@ -92,11 +94,12 @@ func (k *Enforcer) checkLifted(ctx context.Context, waitsSince time.Time) bool {
 	return !k.Decides()
 }
 
-// validUTF8 replaces invalid UTF-8 in a client's text, so that the text is unchanged after it was stored as JSON in the journal.
+// validUTF8 replaces invalid UTF-8 in a client's text, as encoding it in JSON would. The result therefore still compares equal after it was
+// stored and read back.
 func validUTF8(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 
-// resolveOffsetTopics fills in missing topic names from the topic ids, and replaces invalid UTF-8 in offsets. It reports whether all
-// offsets have a topic name afterwards.
+// resolveOffsetTopics fills in missing topic names from the topic ids. It also replaces invalid UTF-8 in the group ids and the metadata
+// strings. It reports whether all offsets have a topic name afterwards.
 func (k *Enforcer) resolveOffsetTopics(offsets []zeroloss.GroupOffset) bool {
 	for i := range offsets {
 		o := &offsets[i]
@@ -109,7 +112,8 @@ func (k *Enforcer) resolveOffsetTopics(offsets []zeroloss.GroupOffset) bool {
 	return !slices.ContainsFunc(offsets, func(o zeroloss.GroupOffset) bool { return o.Topic == "" })
 }
 
-// tryRecord makes one attempt to write a step to the journal, and reports whether the journal has accepted the step.
+// tryRecord makes one attempt to write st, an event of a transaction, to the zero-loss journal on the destination. It reports whether the
+// event has taken effect, since an outdated event is ignored.
 func (k *Enforcer) tryRecord(ctx context.Context, st *zeroloss.TxnStep) (has bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
@@ -127,21 +131,22 @@ func (k *Enforcer) tryRecord(ctx context.Context, st *zeroloss.TxnStep) (has boo
 	return has, err
 }
 
-// Seal makes the journal ignore later entries about transactions, so that all partitions of a failover keep the same transactions. seq is
-// the failover's switch sequence number.
+// Seal makes the recorded outcomes of transactions final, so that all partitions of a failover agree on which transactions have committed.
+// Later entries about transactions are ignored. seq is the sequence number of the switch that fails over.
 func (k *Enforcer) Seal(ctx context.Context, seq int64) (err error) {
 	for k.Active() {
 		var sealed, decides bool
 		loaded := k.journal.Read(func(s *zeroloss.State) {
-			sealed = max(s.Sealed, s.Unsealed) >= seq // Unsealed is the switch sequence number at which a seal was last ended.
+			// If Unsealed has reached seq, this failover is over, and the clients have already returned.
+			sealed = max(s.Sealed, s.Unsealed) >= seq
 			decides = s.Settings.Transactions
 		})
 		if loaded && (sealed || !decides) {
 			break // The journal has been sealed for this failover already, or zero_loss.transactions is off.
 		}
 		if !loaded && !k.Decides() {
-			// The journal has not been read, and no other settings say that transactions are protected. So the failover need not wait for
-			// the journal.
+			// The zero-loss journal has not been read, and neither the source's ledger nor the configuration file requires fronts to record
+			// transactions. So the failover need not wait for the journal.
 			break
 		}
 
@@ -177,8 +182,9 @@ func (k *Enforcer) FailoverOutcome(id string, who zeroloss.Identity, ownEpoch bo
 	return outcome
 }
 
-// hasEarlierEpoch reports whether t, a transaction that the failover has left out, is known to have a producer epoch below limit. state has
-// the producers' last batches as the failover has stored them, and may be nil.
+// hasEarlierEpoch reports whether t is known to have a producer epoch below limit. t is a transaction that a failover has omitted from the
+// copy. The epoch is looked up in the producers' last batches, which the failover has stored in the parameter state. That parameter may be
+// nil.
 func hasEarlierEpoch(state *producers.FailoverState, t epoch.Txn, limit int16) bool {
 	if state == nil || state.Producers[t.Producer] == nil {
 		return false

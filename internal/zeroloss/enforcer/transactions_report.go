@@ -15,8 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// addTxnStatus adds to z and troubles whether transactions are protected. z must already contain the topics. missing is the cause to report
-// if zero_loss.transactions is not in force in the journal.
+// addTxnStatus adds the protection of transactions to the status z, which must already contain the topics. If transactions are not
+// protected, it also adds a finding for the operator. The parameter missing is the reason to give if zero_loss.transactions is configured,
+// but not in force yet.
 func (k *Enforcer) addTxnStatus(
 	z *verdict.ZeroLoss,
 	troubles *verdict.Findings,
@@ -36,11 +37,12 @@ func (k *Enforcer) addTxnStatus(
 		return
 	}
 	if i := slices.IndexFunc(z.Topics, func(t zeroloss.TopicProtection) bool { return t.Cause.ConcernsCopy() }); i >= 0 && protection.Protected {
-		// One unprotected copy is enough, because a transaction may include any topic.
+		// A transaction may include any topic. So a problem with one topic's copy leaves transactions unprotected.
 		protection = zeroloss.TxnProtection{Cause: z.Topics[i].Cause}
 	}
 	z.Transactions = &protection
-	if protection.Protected && sourceUnreadable { // No trouble is added, because the topics already have the same one.
+	if protection.Protected && sourceUnreadable {
+		// The unreadable source is already reported as a problem for the topics, so don't report it again.
 		protection = zeroloss.TxnProtection{Cause: zeroloss.SourceUnreadable}
 		z.Text += " So are transactions."
 		return
@@ -68,8 +70,8 @@ func (k *Enforcer) reportTransactions(ctx context.Context, r *zeroloss.Report, f
 			offsets = append(offsets, list...)
 		}
 	})
-	// Retry while groups lack their offsets. A coordinator may need a moment, and a group that had members on the destination gets its
-	// offsets only after a delay.
+	// Retry while some group on the destination lacks the offsets of its last transaction. A coordinator may need a moment. Also, offsets
+	// can't be committed for a group until its former members on the destination are gone.
 	for due {
 		k.raiseOffsets(ctx, claim, offsets)
 		onDestination := fetchOffsets(ctx, kadm.NewClient(k.o.DestinationClient), offsets)

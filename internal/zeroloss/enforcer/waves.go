@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// While some waves are on each cluster, the Enforcers of both directions are active. Each Enforcer protects the topics that clients write
-// on its source.
+// While only some waves have been switched, both clusters have clients. Each cluster has its own [Enforcer], which applies zero_loss to the
+// topics that are written on that cluster.
 
 // bothHaveClients reports whether some waves use the source and others use the destination.
 func (k *Enforcer) bothHaveClients() bool {
@@ -34,12 +34,13 @@ func (k *Enforcer) movedToDestination(topic string) bool {
 	if p.Record.State == epoch.StateStopped {
 		return false // The topic has failed over to the source, so clients write it there.
 	}
-	// The topic's wave must be on the destination, while other clients are still on the source. The check reads the source's ledger, so it
-	// tests that the wave's clients are not on the source.
+	// The source has a copy of the topic. The topic has moved if its wave's clients are not on the source, while other waves' clients still
+	// are.
 	return !k.o.Source.ClientLocation(p.Record.Mirror).OnThisCluster && k.bothHaveClients()
 }
 
-// movedBefore reports whether a topic's wave had moved to the destination before the failover that claim identifies.
+// movedBefore reports whether a topic's wave had moved to the destination before a `switch --lost`. The parameter claim is the sequence
+// number of that switch.
 func (k *Enforcer) movedBefore(topic string, claim int64) bool {
 	p := k.o.Destination.Partition(topic, 0)
 	if p == nil || p.Record == nil {
@@ -50,9 +51,9 @@ func (k *Enforcer) movedBefore(topic string, claim int64) bool {
 	return onDestination.Side == epoch.SideDestination && onDestination.Seq <= claim && onSource.Side == epoch.SideSource
 }
 
-// closingEntry returns the journal entry that is written before a failover's report. The entry makes fronts ignore all later progress. It
-// also removes from the journal the topics that had already moved with a wave. The source may have been lost before any instance could
-// remove them.
+// closingEntry returns the entry that a failover writes to the zero-loss journal before it makes its report. The entry makes fronts ignore
+// all later reports of how far partitions are copied. It also removes the topics that had already moved with a wave. dropMovedTopics
+// normally does that, but the source may have been lost too soon.
 func (k *Enforcer) closingEntry(claim int64) zeroloss.Entry {
 	var topics []string
 	k.journal.Read(func(s *zeroloss.State) { topics = slices.Collect(maps.Keys(s.Parts)) })

@@ -22,8 +22,8 @@ func (q *Request) readFetch(version int16, body []byte) {
 	if version < withoutReplicaID {
 		at += 4
 	}
-	// A version without an isolation level reads uncommitted records, and so does level 0 (read_uncommitted). Such a consumer doesn't have
-	// to wait until transaction markers are copied.
+	// A version without an isolation level reads uncommitted records, and so does level 0 (read_uncommitted). The front then holds the
+	// response only until the destination has the records, and not their transaction markers too.
 	q.uncommitted = version < withIsolation || (len(body) > at && body[at] == 0)
 }
 
@@ -48,7 +48,8 @@ func (a *Response) walkFetch(r *protocol.FetchResponse, f needVisitor, last bool
 			if len(p.Records) > 0 && len(p.Records[0]) > 0 {
 				n.Safe = endOf(p.Records[0], p.HighWatermark)
 				if !a.uncommitted {
-					// A read_committed consumer also learns how these transactions have ended, so their markers must be copied too.
+					// A read_committed consumer also learns whether the transactions of these records have committed. So their markers must
+					// be copied too.
 					n.Stable = min(n.Safe, p.LastStableOffset)
 				}
 				start := startOf(p.Records[0])
@@ -58,7 +59,8 @@ func (a *Response) walkFetch(r *protocol.FetchResponse, f needVisitor, last bool
 				}
 				a.hasReleasable = a.hasReleasable || len(p.Records[0]) > 0
 				if last {
-					// Only the final pass uses the shortened records. Until then, all of the records may still be copied in time.
+					// The response is checked when it arrives, and again just before it is sent (last). Only the second check removes the
+					// uncopied records for good, so only then does their removal move the consumer's position.
 					end = endOf(p.Records[0], p.HighWatermark)
 				}
 				reader = max(start, end)
@@ -77,7 +79,8 @@ func (a *Response) lowerEndOffsets(p *protocol.FetchPartition, n *zeroloss.Need,
 	}
 	end := a.Policy.End(n)
 	if !end.Known {
-		return // Clients may already have seen higher offsets, and a log's end must never go back (Z17).
+		// No end of the copy is known that is safe to show. Keep the broker's offsets, because a log's end must never go back (Z17).
+		return
 	}
 
 	if !a.uncommitted {
@@ -115,7 +118,8 @@ func endOf(records []byte, high int64) (end int64) {
 	}
 }
 
-// releasableBatches returns the leading batches of records that may already be released, so that a consumer that is behind makes progress.
+// releasableBatches returns the leading batches that are already copied, so that a consumer that is behind makes progress. The parameter
+// whole says how far the partition would have to be copied for all the batches.
 func (a *Response) releasableBatches(records []byte, whole zeroloss.Need) []byte {
 	for rest := records; ; {
 		b, after, err := protocol.NextBatch(rest)

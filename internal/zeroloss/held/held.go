@@ -1,11 +1,11 @@
-// Package held makes the other cluster appear to clients like a follower of each partition. It finds the offsets that a response
-// acknowledges or shows, and removes those that the other cluster lacks. A leader does the same when a follower lags, and client libraries
-// are tested only against that behaviour. The package works on responses as clients get them, so it needs no knowledge of how mirrored
-// topics are stored.
+// Package held makes the other cluster appear to clients like a follower of each partition. A response may acknowledge or show only records
+// that the other cluster has. So it waits for the copy, and is shortened or gets an error if the copy takes too long. A leader does the
+// same when a follower lags, and client libraries are tested only against that behaviour. The package works on responses as clients get
+// them, so it needs no knowledge of how mirrored topics are stored.
 //
 //   - held.go decides how long a response waits.
 //   - produce.go has the errors for writes, and refuses writes to a partition whose copy makes no progress.
-//   - overdue.go prevents the acknowledgement of different records under the sequence numbers of a held write.
+//   - overdue.go detects a producer that has given up on a held write, and reuses its sequence numbers for other records.
 //   - fetch.go and list_offsets.go show the end of the copy as the end of the log.
 //   - share_fetch.go removes acquired records that are not copied yet.
 package held
@@ -27,7 +27,7 @@ func MayHold(key int16) bool {
 }
 
 // Request contains the details of a client's request that decide how its response is held for zero_loss, such as the timeout and the
-// isolation level. The zero value is the strictest case, in which the response shows the least.
+// isolation level. The zero value is safe to use, because it stands for read_committed, which waits for the most to be copied.
 type Request struct {
 	Since   int64         // how far the front had read the zero-loss journal when the request arrived
 	Timeout time.Duration // the timeout of a Produce request
@@ -63,11 +63,11 @@ type Response struct {
 
 	unmet         []partitionNeed
 	hasReleasable bool // the response has records that need not wait
-	endLowered    bool // the broker's end offsets lie beyond the copy, and must be lowered
+	endLowered    bool // the response's high watermark or last stable offset must be lowered to where the copy ends
 
 	failed        bool // the broker's response already has an error for a partition
 	refused       bool // a partition has the error that [Refuse] gives
-	markedOverdue bool // the request's batches have been added to the table of overdue batches
+	markedOverdue bool // MarkOverdue has already remembered the request's batches
 }
 
 // partitionNeed says how far one partition of a held response must be copied before its part can be released. It also has the partition's
@@ -106,29 +106,32 @@ const (
 	// maxReadWait limits the hold of a Fetch or ListOffsets response. It is short, because the consumer's other partitions and its
 	// heartbeats wait too, and because the consumer repeats its request at once.
 	maxReadWait = 500 * time.Millisecond
-	// maxUnknownEndWait limits the hold of a ListOffsets response while the end offset to show is unknown, as for a new topic. The time
-	// must also suffice when the zero-loss journal becomes unreachable: the fronts must notice that, and share the copies' progress through
-	// the source's ledger.
+	// maxUnknownEndWait limits the hold of a ListOffsets response while the front doesn't know where the partition's copy ends, as for a
+	// new topic. The end is also unknown just after the destination has become unreachable. The time must suffice for the fronts to notice
+	// that, and to agree on the end through the source's ledger.
 	maxUnknownEndWait = 4 * time.Second
 	// maxShareFetchWait limits the hold of a ShareFetch response. After this time, the uncopied records are removed from the response. The
 	// time is long, because each removal uses up one of a record's few delivery attempts.
 	maxShareFetchWait = 5 * time.Second
 )
 
-// MaxWait returns how long the response may be held. If the copy is known to lag, a consumer's response is not held, provided that it has
-// something to deliver. An empty response is still held, because the consumer would repeat its request at once. For ListOffsets, the result
-// shrinks when the end offsets become known.
+// MaxWait returns how long the response may be held. If the copy is known to lag, and the response has records or offsets that are already
+// copied, a consumer gets these at once. An empty response is still held, because the consumer would repeat its request at once. A
+// ListOffsets response may wait longer while the copy's end is unknown, so a later call can return a shorter time.
 func (a *Response) MaxWait() time.Duration {
 	keepsUp := func(p partitionNeed) bool { return a.Policy.Lag(&p.Need) < zeroloss.LagsAfter }
 	switch {
 	case a.Key == protocol.KeyProduce && a.Timeout > 0:
-		return a.Timeout // If the client got an error sooner than from a broker, it might reuse its sequence numbers (Z16).
+		// Wait for the request's whole timeout, as a broker does. After an error, some clients reuse the batch's sequence numbers, so
+		// errors must not come sooner (Z16).
+		return a.Timeout
 	case a.Key == protocol.KeyProduce:
 		return defaultProduceTimeout
 	case a.Key == protocol.KeyListOffsets && slices.ContainsFunc(a.unmet, func(p partitionNeed) bool { return !a.Policy.End(&p.Need).Known }):
-		return maxUnknownEndWait // Without a known end, the client would get an error instead of a lower offset.
+		// Wait until the front knows where the copy ends. The client can then be given that offset instead of an error.
+		return maxUnknownEndWait
 	case (a.hasReleasable || a.Key == protocol.KeyListOffsets) && !slices.ContainsFunc(a.unmet, keepsUp):
-		return 0 // Every copy that the response waits for lags, and the client can be given records or offsets now.
+		return 0 // All the awaited copies are lagging, and there is something to give the client now.
 	case a.Key == protocol.KeyShareFetch:
 		return maxShareFetchWait
 	}
@@ -139,7 +142,8 @@ func (a *Response) MaxWait() time.Duration {
 // with body. The result is nil if the body needs no change.
 func (a *Response) ReleasableBody(body []byte) ([][]byte, error) {
 	if reused := a.updateOverdue(body); !reused && len(a.unmet) == 0 && !a.endLowered {
-		// No batch reuses the sequence number of an overdue batch, all records are copied, and no end offset has to be lowered.
+		// The body needs no change. All records are copied, no end offset has to be lowered, and no acknowledgement has to be replaced
+		// because of a reused sequence number.
 		return nil, nil
 	}
 
@@ -156,12 +160,12 @@ func (a *Response) ReleasableBody(body []byte) ([][]byte, error) {
 	})
 }
 
-// needVisitor is a callback for each partition of a held response. It receives the offsets up to which the partition must be copied. It
-// returns them if the copy has not reached them yet, and otherwise nil.
+// needVisitor is a callback that checks one partition of a held response. n says how far the partition's records and transaction markers
+// must be copied before the client may get them. The callback returns nil if they are copied, and otherwise the unmet Need.
 type needVisitor func(number int, n zeroloss.Need) (unmet *zeroloss.Need)
 
-// walk decodes body, and calls f for each partition that may have to wait. last marks the final pass, after which the client gets the
-// response. Only that pass returns the changed body.
+// walk decodes body, and calls f to check whether each partition's records are copied. It runs when the response arrives, and again with
+// last set just before the response is sent. Only the last run returns a body, in which uncopied records are removed or get an error.
 func (a *Response) walk(body []byte, last bool, f needVisitor) ([][]byte, error) {
 	if a.Key == protocol.KeyFetch {
 		var r protocol.FetchResponse

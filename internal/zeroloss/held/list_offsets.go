@@ -33,8 +33,8 @@ func (q *Request) readListOffsets(version int16, body []byte) {
 	}
 }
 
-// walkListOffsets calls f for each offset in a ListOffsets response, and lowers the offsets that are not copied yet. These responses are
-// held too, because Spark and other applications store the offsets.
+// walkListOffsets calls f for each offset in a ListOffsets response. If f reports that the copy has not reached an offset, the offset is
+// lowered to the copy's end. Spark and other applications store such offsets, so these must still be valid after a failover.
 func (a *Response) walkListOffsets(r *kmsg.ListOffsetsResponse, f needVisitor) {
 	number := 0
 	now := time.Now()
@@ -72,8 +72,9 @@ func (a *Response) walkListOffsets(r *kmsg.ListOffsetsResponse, f needVisitor) {
 	}
 }
 
-// lowerOffset changes a partition's result as if the log ended where the copy ends. If that end is not known, the partition gets the error
-// that a newly elected leader returns.
+// lowerOffset rewrites one partition of a ListOffsets response for zero_loss, so that it reveals no records that the destination lacks. The
+// parameter end is where the destination's copy ends. If that is not known, the partition gets the error that a newly elected leader
+// returns.
 func (a *Response) lowerOffset(p *kmsg.ListOffsetsResponseTopicPartition, end zeroloss.VisibleEnd, isLatest, found bool) {
 	if !a.uncommitted {
 		end.Safe = min(end.Safe, end.Stable)

@@ -19,7 +19,8 @@ const sequenceReusedMessage = "zero_loss: an earlier write under this sequence n
 	"these records were not, so send them with a new producer"
 
 // BatchHeader is the header of one idempotent batch in a Produce request, with its topic and partition. A front keeps it while the response
-// is held, to detect a producer that reuses a sequence number. Brokers accept only one batch per partition in a request.
+// is held, to detect a producer that reuses a sequence number. One header for each partition is enough, because brokers accept only one
+// batch per partition in a request.
 type BatchHeader struct {
 	Topic     ledger.TopicHash // a hash of the topic's name or id
 	Partition int32
@@ -30,9 +31,9 @@ type BatchHeader struct {
 // Batch returns the header as a batch, of which only the header's fields may be read.
 func (h *BatchHeader) Batch() protocol.Batch { return h.Bytes[:] }
 
-// MarkOverdue remembers the batches that the broker has appended for a Produce request, because the client may stop waiting for the
-// response. kafkajs then resets the sequence numbers of all partitions in the request. So MarkOverdue remembers all of the request's
-// batches, even those of partitions that are not held.
+// MarkOverdue remembers the batches that the broker has appended for a Produce request whose response is held for long or fails. The client
+// may give up, and reuse the sequence numbers for other records, which the front must detect. kafkajs resets the sequence numbers of all
+// partitions in the request. So MarkOverdue remembers all of the request's batches, even those of partitions that are not held.
 func (a *Response) MarkOverdue(body []byte) {
 	if a.markedOverdue || len(a.Headers) == 0 {
 		return
@@ -44,11 +45,11 @@ func (a *Response) MarkOverdue(body []byte) {
 	}
 }
 
-// updateOverdue updates the table of overdue batches before a Produce response is checked for the last time. A batch is overdue if the
-// broker has appended it, but its producer may believe that it has failed, because the response was late or an error.
+// updateOverdue updates the table of overdue batches just before a Produce response is sent. A batch is overdue if the broker has appended
+// it, but its producer may believe that it has failed, because the response was late or an error.
 //
-// updateOverdue reports whether a batch of this request has the sequence number of an overdue batch. The broker may then have dropped
-// different records as a duplicate.
+// updateOverdue reports whether a batch of this request has the sequence number of an overdue batch. The broker treats such a batch as a
+// duplicate and doesn't append it, even if its records are different.
 func (a *Response) updateOverdue(body []byte) (reused bool) {
 	if len(a.Headers) == 0 {
 		return false
@@ -66,8 +67,8 @@ func (a *Response) updateOverdue(body []byte) (reused bool) {
 
 	for i := 0; i < len(a.Headers); i++ {
 		if a.markedOverdue || a.failed {
-			// table.Passed would forget the producer's earlier overdue batches. But after a late or failed response, the producer may still
-			// reuse their sequence numbers.
+			// This response is late or has an error, so the producer may still reuse the sequence numbers of its earlier batches. Don't
+			// call table.Passed, which makes the table forget those batches.
 			break
 		}
 		if table.Empty() {
@@ -79,8 +80,9 @@ func (a *Response) updateOverdue(body []byte) (reused bool) {
 	return reused
 }
 
-// failDropped sets the error OUT_OF_ORDER_SEQUENCE_NUMBER for each batch that the broker has mistaken for a duplicate. The broker itself
-// returns this error if the batch that reuses a sequence number has a different number of records.
+// failDropped finds batches that reuse the sequence number of an earlier write for different records. The broker acknowledges such a batch
+// as a duplicate, without appending it. failDropped replaces the acknowledgement with OUT_OF_ORDER_SEQUENCE_NUMBER. That is the broker's
+// own error for a reused sequence number with a different number of records.
 func (a *Response) failDropped(r *kmsg.ProduceResponse) {
 	a.eachAcknowledged(r, func(p *kmsg.ProduceResponseTopicPartition, b overdue.Batch) {
 		if a.Policy.Overdue().Dropped(b) {
@@ -145,11 +147,12 @@ func sumOf(header protocol.Batch) uint64 {
 	return uint64(size)<<32 | uint64(sum^header.CRC())
 }
 
-// ObserveEndTxn returns a hook for the response to an EndTxn request. If the request has succeeded, the hook marks the transaction's
-// overdue batches as ended. The hook doesn't change the response.
+// ObserveEndTxn returns a hook for the response to an EndTxn request. The front remembers batches whose acknowledgements were late, to
+// detect reused sequence numbers. If the EndTxn has succeeded, the hook marks the transaction's remembered batches as ended. It doesn't
+// change the response.
 //
-// Without KIP-890, the next transaction has the same producer epoch, so the broker could mistake its first batch for a duplicate of an
-// aborted batch.
+// Without KIP-890, the next transaction has the same producer epoch, so the broker could drop its first batch as a duplicate of an aborted
+// one. The mark lets the front detect this, even if both batches have the same records.
 func ObserveEndTxn(g zeroloss.ReleasePolicy, version int16, body []byte) moved.Edit {
 	q := kmsg.NewPtrEndTxnRequest()
 	arrivedAt := time.Now()

@@ -14,15 +14,16 @@ import (
 )
 
 // These are the messages for the only two errors that a held or refused write gets. A leader returns the same errors when a follower lags
-// (Z16). After any error, some client libraries reuse a batch's sequence numbers for other records, which the broker then mistakes for
-// duplicates. So a front must not return an error sooner than a broker would.
+// (Z16). Errors are risky: afterwards, some client libraries reuse the batch's sequence numbers for other records, which the broker
+// mistakes for duplicates. To add no risk, a front never returns an error sooner than a broker would.
 const (
 	notCopiedMessage   = "zero_loss: the other cluster does not have these records yet; lockstep status says why"
 	copyStalledMessage = "zero_loss: the partition's copy on the other cluster stands still; lockstep status says why"
 )
 
-// walkProduce calls f for each acknowledged partition of a Produce response, and fails those that are not copied yet. It is enough to wait
-// for a batch's first offset, because the mirror copies whole batches.
+// walkProduce calls f for each acknowledged partition of a Produce response, to check whether the destination has the batch. If not, it
+// sets the error REQUEST_TIMED_OUT in r, which the client gets only if the wait runs out. It is enough to check a batch's first offset,
+// because the mirror copies whole batches.
 func (a *Response) walkProduce(r *kmsg.ProduceResponse, f needVisitor) {
 	number := 0
 	for _, t := range r.Topics {
@@ -61,19 +62,19 @@ func fail(p *kmsg.ProduceResponseTopicPartition, err *kerr.Error, message string
 // Refuse removes a Produce request's records for partitions whose copy makes no progress, so that retries don't pile up in the source's
 // log. It returns the new request body and a function that edits the response, or nil for both if no partition is refused.
 //
-// The partitions stay in the request, so that the broker still rejects a client that may not write to them. For an authorised client, the
-// broker reports that the records are missing, and appends nothing.
+// The partitions stay in the request, so that the broker still rejects a client that may not write to them. Otherwise the broker complains
+// about the missing records, and the returned function turns that error into NOT_ENOUGH_REPLICAS.
 //
 // Two kinds of writes are held instead of being refused. The first is the retry of a batch that the broker has already appended, and will
-// drop as a duplicate. Refusals would use up a library's few retries within seconds, and the library would then report the appended batch
-// as failed. The second is a transactional write, because the transaction's timeout ends its wait.
+// drop as a duplicate. Some client libraries retry only a few times, so refusals would soon make them report the appended batch as failed.
+// The second is a transactional write, which can't wait for ever because its transaction times out.
 func Refuse(g zeroloss.ReleasePolicy, version int16, body []byte) ([]byte, moved.Edit) {
 	q := kmsg.NewPtrProduceRequest()
 	switch {
 	case protocol.DecodeBody(version, body, q) != nil:
 		return nil, nil // The broker will refuse a request that can't be decoded.
 	case q.Acks == 0:
-		return nil, nil // A broker doesn't wait for followers with acks=0 either.
+		return nil, nil // A write with acks=0 is never refused, just as a broker accepts it while followers lag.
 	case q.TransactionID != nil:
 		return nil, nil // Transactional writes are held instead of being refused.
 	}
@@ -87,9 +88,9 @@ func Refuse(g zeroloss.ReleasePolicy, version int16, body []byte) ([]byte, moved
 		for i, p := range t.Partitions {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
 			stalled := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.RefuseWritesLag
-			// A partition is stalled if its copy has made no progress for timing.RefuseWritesLag. It then accepts only the retry of a batch that
-			// the broker has already appended. If the request contains a refused partition a second time, those records are removed too,
-			// because the client gets an error for the partition.
+			// A partition is stalled if its copy has made no progress for timing.RefuseWritesLag. It then accepts only the retry of a batch
+			// that the broker has already appended. A request may list a partition twice. If the first batch is refused, the second must be
+			// removed too, because the client gets an error for both.
 			if refused[at] || (stalled && !alreadyAppended(g, hashOf(version, t.Topic, t.TopicID), p)) {
 				t.Partitions[i].Records = []byte{}
 				refused[at] = true

@@ -14,12 +14,13 @@ type acquired = kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 // Withheld describes the records of one partition that a front has removed from a ShareFetch response, because the other cluster lacks
 // them. The broker has already acquired them for the member, so the front must later release them for a new delivery.
 type Withheld struct {
-	zeroloss.Need // how far the partition must be copied for all of these records
+	zeroloss.Need // how far the partition must be copied before all of these records may be delivered
 	Ranges        []acquired
 }
 
-// walkShareFetch calls f for each partition with acquired records, and removes the records that are not copied yet. It can't know whether
-// the share group reads only committed records, because that setting is stored at the broker.
+// walkShareFetch calls f for each partition with acquired records, and removes the records that the destination doesn't have yet. A share
+// group's isolation level is stored at the broker, so the front doesn't know whether transaction markers matter. For transactional records,
+// it therefore sets [zeroloss.Need].Unsure, which is safe at either level.
 func (a *Response) walkShareFetch(r *kmsg.ShareFetchResponse, f needVisitor, last bool) {
 	number := 0
 	for _, t := range r.Topics {

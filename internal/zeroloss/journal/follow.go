@@ -41,11 +41,13 @@ type follower struct {
 	j  *Journal
 	cl *kgo.Client
 
-	id         [16]byte        // the id of the topic that is being read
-	next       int64           // the next offset to fetch
-	loading    *zeroloss.State // the state that is being loaded; nil once it has become the Journal's state
-	seek       int64           // if above 0, the follower is searching for a snapshot at or after this position
-	positioned bool            // next has been set
+	id      [16]byte        // the id of the topic that is being read
+	next    int64           // the next offset to fetch
+	loading *zeroloss.State // the state that is being loaded; nil once it has become the Journal's state
+	// If seek is above 0, the topic's first records have been deleted. The reader then needs a snapshot of the state that covers at least
+	// this position.
+	seek       int64
+	positioned bool // next has been set
 }
 
 func (f *follower) run(ctx context.Context) {
@@ -93,7 +95,9 @@ func (f *follower) fetchOnce(ctx context.Context) (err error) {
 			f.j.state = &zeroloss.State{}
 			f.j.readAt = time.Time{}
 			f.j.snapshotAt = 0
-		}) // The old state is discarded, because its progress reports may be about a log that was lost.
+			// The topic is new, or must be read again from its start. Discard the state, because the copied offsets in it may be about records
+			// that were lost.
+		})
 	}
 	q := logread.Query{Target: l.target, MaxBytes: 4 << 20}
 	sentAt := time.Now()
@@ -155,7 +159,7 @@ func (f *follower) applyResponse(a *kmsg.FetchResponseTopicPartition, sentAt tim
 		} else {
 			apply(f.loading)
 			if f.next >= a.HighWatermark {
-				// The state that was being loaded has reached the journal's end, so readers may use it.
+				// The initial read has reached the end of the topic. So publish the state that was built from it.
 				j.state = f.loading
 				f.loading = nil
 			}
@@ -184,9 +188,9 @@ func (j *Journal) apply(s *zeroloss.State, records []positionedRecord) {
 
 var errNoSnapshot = errors.New("somebody has deleted its first records: delete the topic, and Lockstep begins a new one")
 
-// lookForSnapshot searches records for the first usable snapshot. A snapshot is usable if the topic still has all records after the
-// snapshot's position. If lookForSnapshot finds one, the follower starts from the snapshot's state, and continues fetching at that
-// position.
+// lookForSnapshot searches the zero-loss journal's records for a snapshot of its state, from which reading can start. A snapshot covers the
+// journal up to State.At, which is earlier than the snapshot's own record. It is usable only if the topic still has all records after
+// State.At. If lookForSnapshot finds one, f continues fetching from there.
 func (f *follower) lookForSnapshot(records []positionedRecord, end int64) error {
 	for _, r := range records {
 		if r.State != nil && r.State.At >= f.seek && r.State.At < r.at {

@@ -21,13 +21,13 @@ const (
 	// readsPerTrip is the number of extra Fetch requests in each round trip. minFetchInterval is the least time between two of them.
 	readsPerTrip     = 8
 	minFetchInterval = 2 * time.Millisecond
-	// prefetchReads is the number of extra Fetch requests after a call of Prefetch, enough for two round trips. In that time, the mirror
-	// has fetched the client's record and reported it as copied.
+	// prefetchReads is the number of extra Fetch requests after a call of Prefetch, enough for two round trips. That is about how long the
+	// mirror needs to fetch a newly produced record and to report it as copied.
 	prefetchReads = 2 * readsPerTrip
 )
 
-// prefetchTarget is the broker and the in-memory state for the extra Fetch requests that speed up the reading of the zero-loss journal. The
-// requests go to the broker that has just served the regular reader, and their records are applied to the state.
+// prefetchTarget says where to send the extra Fetch requests that speed up the reading of the zero-loss journal topic, and where to apply
+// their records. Its broker is the one that served the last ordinary Fetch. Its state is the [Journal]'s in-memory state at that time.
 type prefetchTarget struct {
 	*leader
 	state *zeroloss.State
@@ -43,15 +43,17 @@ func (s *minDuration) observe(began time.Time) {
 	}
 }
 
-// Prefetch starts extra Fetch requests, because a client is waiting for a journal entry. Prefetch doesn't block and takes no lock.
+// Prefetch makes the Journal fetch its topic more often for a short time, so that new entries arrive sooner. It is called when a client's
+// response is waiting for such an entry. Prefetch doesn't block and takes no lock.
 func (j *Journal) Prefetch() { ctxsync.Wake(j.prefetchWake) }
 
-// prefetchLoop sends the extra Fetch requests after each call of Prefetch, until ctx ends.
+// prefetchLoop sends a series of overlapping Fetch requests after each call of Prefetch, until ctx ends. They bring in new entries sooner
+// than the Journal's ordinary Fetch, of which only one is in flight.
 func (j *Journal) prefetchLoop(ctx context.Context) {
 	var reads errgroup.Group
 	defer func() { _ = reads.Wait() }()
-	// The number of concurrent requests must be limited. A broker responds to them only after the follower's regular Fetch, which may be
-	// waiting for records.
+	// Limit the number of concurrent requests. They can queue up behind the Journal's ordinary Fetch, which may be waiting at the broker
+	// for records.
 	reads.SetLimit(prefetchReads)
 	for left := 0; ; left-- {
 		if left == 0 || len(j.prefetchWake) > 0 {
@@ -75,7 +77,7 @@ func (j *Journal) prefetchLoop(ctx context.Context) {
 }
 
 // readAhead fetches and applies the records that the leader has now, without waiting for new ones. Its errors need no handling, because the
-// follower will get the same error.
+// Journal's ordinary fetch loop will run into the same error.
 func (j *Journal) readAhead(ctx context.Context, f *prefetchTarget) error {
 	ctx, cancel := transit.WithTimeout(ctx, fetchMaxWait+requestTimeout)
 	defer cancel()
@@ -91,7 +93,8 @@ func (j *Journal) readAhead(ctx context.Context, f *prefetchTarget) error {
 		return err
 	}
 	f.roundTrip.observe(sentAt)
-	records, err := decodeFrom(a.RecordBatches, position()) // Other responses have delivered most of these records in the meantime.
+	// Concurrent Fetch requests have usually delivered most of these records already, so decode only those after the current position.
+	records, err := decodeFrom(a.RecordBatches, position())
 	if len(records) > 0 {
 		j.publish(func() {
 			if j.state == f.state {

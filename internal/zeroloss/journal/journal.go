@@ -25,17 +25,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Topic is the name of the journal's topic. It begins with the prefix of the spool topics, so the ACLs for that prefix apply to it, and
-// every release prevents clients from changing it. No spool topic has a dash after the prefix.
+// Topic is the name of the zero-loss journal, the topic through which instances share how far the protected topics are copied. The name
+// begins with the prefix of the spool topics. So the same ACLs apply, and even older Lockstep versions prevent clients from changing the
+// topic. The name can't collide with a spool topic's, which never has a dash after the prefix.
 const Topic = ledger.SpoolPrefix + "-journal"
 
 // Options configures a [Journal], an instance's reader and writer of the zero-loss journal topic. It says how to reach the cluster and how
 // to create the topic.
 type Options struct {
 	Client   []kgo.Opt // the client options for the cluster that has the journal
-	Replicas int       // the topic's replication factor, interpreted as for the ledger
+	Replicas int       // the topic's replication factor; 0 means 3, or the number of brokers if there are fewer
 	Logger   *slog.Logger
-	// Changed is called after each change of the state. It must not block.
+	// Changed is called whenever the Journal's in-memory [zeroloss.State] may have changed. It must not block.
 	Changed func()
 	// ReadOnly is for a command that only reads the journal. The Journal then neither creates the topic nor deletes records from it.
 	ReadOnly bool
@@ -50,7 +51,8 @@ type Journal struct {
 	writes chan *pendingWrite
 	at     atomic.Int64
 	leader atomic.Pointer[leader] // nil while the leader is not known
-	// prefetchTarget is nil unless the follower's last Fetch has succeeded and the state is loaded.
+	// prefetchTarget says where the extra Fetch requests of Prefetch go. It is nil until the state is loaded, and after an ordinary Fetch
+	// has failed.
 	prefetchTarget atomic.Pointer[prefetchTarget]
 	prefetchWake   chan struct{}
 
@@ -133,8 +135,9 @@ func (j *Journal) Read(f func(*zeroloss.State)) (loaded bool) {
 // Position returns the position up to which the journal has been read. It takes no lock.
 func (j *Journal) Position() int64 { return j.at.Load() }
 
-// ControlChanged returns a channel that is closed at the next entry that is neither a progress report nor a step of a transaction. The
-// channel is also closed when the whole state is replaced.
+// ControlChanged returns a channel that is closed when the journal gets an entry that may require action, such as new settings or a front's
+// status. The frequent entries about copy progress and about transactions don't close it. The channel is also closed when the whole state
+// is replaced.
 func (j *Journal) ControlChanged() <-chan struct{} {
 	j.mu.RLock()
 	defer j.mu.RUnlock()

@@ -49,9 +49,9 @@ func (r record) encode() ([]byte, error) {
 	return packed.Bytes(), err
 }
 
-// decode decodes a record's value. For a value that Lockstep has not written, decode returns an empty record, so that all readers skip it
-// alike. A record in a newer format is an error. Skipping it would be unsafe, because its entries might forbid what the earlier entries
-// allow.
+// decode decodes the value of one Kafka record of the zero-loss journal. For a value that Lockstep has not written, decode returns an empty
+// record, so that all readers skip it alike. A value in a newer format is an error. Skipping it would be unsafe, because it might say that
+// fronts must hold more responses than before.
 func decode(value []byte) (record, error) {
 	if !bytes.HasPrefix(value, []byte("{")) {
 		if packed, err := gzip.NewReader(bytes.NewReader(value)); err == nil {

@@ -118,7 +118,9 @@ func (l *leader) produce(ctx context.Context, value []byte) (at int64, err error
 	return a.BaseOffset + 1, kerr.ErrorForCode(a.ErrorCode)
 }
 
-// maxSnapshotAge is the age at which a snapshot is renewed. It is below any retention time that a cluster's policy may force on the topic.
+// maxSnapshotAge is how often a snapshot of the state is written to the zero-loss journal topic, even if there are few new records. A new
+// reader needs a snapshot once old records are deleted. A cluster's policy may force a retention time on the topic, so this time is shorter
+// than any such retention.
 const maxSnapshotAge = time.Hour
 
 // snapshotLoop writes snapshots and deletes old records, so that an instance has little to read when it starts. Each instance waits for a
@@ -131,7 +133,8 @@ func (j *Journal) snapshotLoop(ctx context.Context, cl *kgo.Client) {
 		var err error
 		j.mu.RLock()
 		older, since := j.snapshotAt, j.state.At-j.snapshotAt
-		// since counts the records after the last snapshot. If there are none, a new snapshot would only repeat the last one.
+		// Write a snapshot after enough new records, or if the last one is old. Without any new record, a snapshot would only repeat the
+		// last one.
 		if since >= every || (since > 0 && j.snapshotAged(started)) {
 			value, err = record{State: j.state}.encode()
 		}
@@ -150,8 +153,8 @@ func (j *Journal) snapshotLoop(ctx context.Context, cl *kgo.Client) {
 	}
 }
 
-// snapshotAged reports whether a snapshot is due even after few records, because retention might delete the last snapshot. It returns false
-// during the first maxSnapshotAge after started. The caller must hold mu.
+// snapshotAged reports whether the last snapshot of the journal's state is so old that retention might delete it. The parameter is the time
+// at which snapshotLoop began, and the result is false during the first maxSnapshotAge after that. The caller must hold mu.
 func (j *Journal) snapshotAged(started time.Time) bool {
 	return time.Since(j.snapshotReadAt) > maxSnapshotAge && time.Since(started) > maxSnapshotAge
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// AheadWriter is a second writer of the zero-loss journal, for entries that must be stored before a batch may be copied, such as the
-// batch's header. It has its own connection, so that these entries and the progress reports don't delay each other. It is not safe for
-// concurrent use.
+// AheadWriter stores the headers of producers' batches before the mirror copies the batches, so that a retry can be recognised after a
+// failover. It writes to the same topic as [Journal.Write], the zero-loss journal, but has its own connection. So the two kinds of writes
+// don't delay each other. It is not safe for concurrent use.
 type AheadWriter struct {
 	cl     *kgo.Client
 	leader *leader // nil until the leader has been looked up

@@ -24,7 +24,8 @@ const (
 	// KeptFor is how long a batch is remembered. It equals the time for which brokers remember an idle producer by default
 	// (producer.id.expiration.ms).
 	KeptFor = 24 * time.Hour
-	// renewAfter is the least time between two renewals of a remembered batch whose producer keeps retrying.
+	// renewAfter is the least time between two updates of [Batch].At. That time is updated when a producer reuses the batch's sequence
+	// number, so that the batch doesn't expire while it is still needed to detect the reuse.
 	renewAfter = time.Hour
 	// batchesPerStream is how many batches are remembered for each producer and partition. A broker remembers as many
 	// (ProducerStateEntry.NUM_BATCHES_TO_RETAIN).
@@ -56,8 +57,9 @@ func (o TxnIDHash) With(id []byte) TxnIDHash {
 
 func (o TxnIDHash) matches(other TxnIDHash) bool { return o == other || o == 0 || other == 0 }
 
-// Batch describes a producer's batch that a broker has acknowledged, by its sequence number, its offset and a checksum of its records. A
-// front remembers it if the producer may believe that the write has failed, to detect a reuse of the sequence number for different records.
+// Batch describes one batch that a broker has appended: its sequence number, its offset, and a checksum of its records. If a front holds
+// the acknowledgement for long, the producer may time out and reuse the sequence number for different records. The front remembers the
+// Batch to detect that.
 type Batch struct {
 	Stream
 	Owner    TxnIDHash `json:"o,omitempty"`
@@ -68,13 +70,14 @@ type Batch struct {
 	// Ended says that the batch's transaction has ended. A later batch with the same sequence number is then not a retry, even if it has
 	// the same records, but belongs to the next transaction.
 	Ended bool  `json:"ended,omitempty"`
-	At    int64 `json:"at"` // when a front stored or last renewed the batch, in Unix seconds
+	At    int64 `json:"at"` // when a front stored the batch, or refreshed it because its sequence number was reused, in Unix seconds
 
 	addedAt time.Time // when the batch was first added to this table
 }
 
-// precedes reports whether the batch was sent before a request that arrived at the given time. A batch that was sent after the request
-// would need more than the duration After to become overdue. So a batch that became overdue sooner was sent before the request.
+// precedes reports whether the batch was sent before a request that arrived at the given time. A batch is added to the table only once its
+// response has been held for the constant After. So a batch that was added within that duration of the request's arrival must have been
+// sent before the request.
 func (b Batch) precedes(arrivedAt time.Time) bool {
 	return b.addedAt.Sub(arrivedAt) <= After || b.At < arrivedAt.Unix()
 }
@@ -83,7 +86,8 @@ func (b Batch) precedes(arrivedAt time.Time) bool {
 // again.
 func (b Batch) Expired() bool { return time.Since(time.Unix(b.At, 0)) > KeptFor }
 
-// sameSequence reports whether the broker has treated two batches of one stream as the same batch.
+// sameSequence reports whether the broker has treated one batch as a duplicate of the other. Both batches must have the same producer id
+// and partition.
 func (b Batch) sameSequence(o Batch) bool {
 	sameSequence := b.Owner.matches(o.Owner) && b.Epoch == o.Epoch && b.Sequence == o.Sequence
 	// The broker acknowledges a duplicate with the first batch's offset. If a response had no offset (-1), the sequence numbers alone
@@ -91,9 +95,9 @@ func (b Batch) sameSequence(o Batch) bool {
 	return sameSequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
 }
 
-// Table is the set of overdue batches on one cluster. The brokers have appended these batches, but a front has held the responses, so the
-// producers may believe that the writes have failed. A front uses the Table to detect a producer that reuses a sequence number for
-// different records. It is safe for concurrent use, and no method blocks.
+// Table is the set of batches on one cluster whose acknowledgements a front has held for a long time. The brokers have appended these
+// batches, but their producers may have timed out, and believe that the writes have failed. A front uses the Table to detect a producer
+// that then reuses a sequence number for different records. It is safe for concurrent use, and no method blocks.
 type Table struct {
 	nonEmpty atomic.Bool
 	changed  chan struct{}
@@ -116,8 +120,9 @@ func (t *Table) unlock() {
 	t.mu.Unlock()
 }
 
-// Add remembers batches. It skips a batch that the broker has treated as a duplicate of a remembered one, unless the new batch has Ended
-// set.
+// Add remembers batches whose acknowledgements were late, so that a reuse of their sequence numbers can be detected. It skips a batch that
+// the broker has treated as a duplicate of a remembered one. The exception is a batch whose transaction is marked as ended, which is always
+// stored.
 func (t *Table) Add(batches ...Batch) {
 	t.mu.Lock()
 	defer t.unlock()
@@ -154,7 +159,8 @@ func (t *Table) Has(s Stream, epoch int16, sequence int32) bool {
 	return len(t.find(Batch{Stream: s, Epoch: epoch, Sequence: sequence, Offset: -1})) > 0
 }
 
-// Dropped reports whether the broker has acknowledged b without appending it, because it mistook b for a duplicate of a different write.
+// Dropped reports whether b, which the broker has just acknowledged, was in fact not appended. That is so if b has the sequence number of a
+// remembered batch, but has different records or belongs to a later transaction. The broker has then mistaken b for a retry.
 func (t *Table) Dropped(b Batch) bool {
 	t.mu.Lock()
 	defer t.unlock()
@@ -170,8 +176,8 @@ func (t *Table) Dropped(b Batch) bool {
 	return false
 }
 
-// Passed records that a batch was acknowledged in time. The table forgets the producer's earlier batches in that stream, because the
-// producer has moved past their sequence numbers.
+// Passed is called when a producer has got an acknowledgement in time. It makes the table forget the producer's earlier batches in that
+// partition, because the producer has moved past their sequence numbers.
 func (t *Table) Passed(s Stream, o TxnIDHash, epoch int16, sequence int32) {
 	t.mu.Lock()
 	defer t.unlock()
@@ -236,7 +242,8 @@ func (t *Table) sorted() []Batch {
 	return all
 }
 
-// SetOthers replaces the batches that the other fronts have remembered. A front needs them because a producer may reconnect to any front.
+// SetOthers replaces this table's copy of the batches whose acknowledgements were late at other fronts. A producer may reconnect to this
+// front, and reuse the sequence number of such a batch here.
 func (t *Table) SetOthers(batches []Batch) {
 	t.mu.Lock()
 	was := t.others // This map is only ever replaced, never modified, so it can be read without the lock.

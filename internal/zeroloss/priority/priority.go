@@ -1,7 +1,8 @@
-// Package priority keeps the topics that zero_loss protects apart from Lockstep's other work.
+// Package priority makes sure that the mirroring of zero_loss topics never waits behind Lockstep's other work.
 //
 // The rule is that work waits only for work of the same priority. Each scarce resource exists once for each priority, and is created at its
-// first use: connections, memory, and the locks for look-ups and fills. Without zero_loss, all work is [Ordinary].
+// first use. These resources are connections, memory, and the locks by which queries to the brokers and fills take turns. Without
+// zero_loss, all work is [Ordinary].
 package priority
 
 import "context"

@@ -57,11 +57,12 @@ func (p pattern) intersect(q pattern) (_ pattern, ok bool) {
 	return q, q.within(p)
 }
 
-// sampleSuffix is appended to a prefix to form a resource name that no ACL can contain, because the name is not valid UTF-8.
+// sampleSuffix turns the prefix of a PREFIXED ACL into one resource name, on which requests can be tested. The suffix is not valid UTF-8,
+// so no ACL contains it. An ACL for a longer prefix or for a single name therefore can't match the test name by chance.
 const sampleSuffix = "\xff"
 
-// sampleName returns a resource name that represents the whole pattern. An ACL applies to this name only if the ACL applies to every name
-// of the pattern.
+// sampleName returns one resource name that can be tested in place of all the names that p matches. The name is chosen so that any ACL that
+// matches it also matches the rest of p.
 func (p pattern) sampleName() string {
 	const theCluster = "kafka-cluster"
 	switch {
@@ -171,8 +172,8 @@ func coversHost(ofACL, host string) bool {
 	return err == nil && outer.Contains(address)
 }
 
-// Operations returns the operations that brokers authorise for a type of resource. WRITE and READ come first, because a message shows only
-// the first operation that a user would gain.
+// Operations returns the operations that brokers authorise for a type of resource. The order matters: if an ACL gives a user more rights on
+// the destination than on the source, the warning names only the first such operation. So WRITE and READ come first.
 func Operations(resource string) []string {
 	return strings.Fields(map[string]string{
 		"TOPIC":            "WRITE READ CREATE DELETE ALTER ALTER_CONFIGS DESCRIBE DESCRIBE_CONFIGS",

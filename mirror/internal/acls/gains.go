@@ -30,19 +30,22 @@ type Clusters struct {
 // Gain is a right that a user would gain by moving to the destination: a request that the source's ACLs refuse and the destination's ACLs
 // may allow.
 type Gain struct {
-	Request // Request has the user's principal at the destination. The principal is "" for a user that appears in no ACL.
+	// Request is the request that the source refuses. Its Principal is the user's principal at the destination. An empty Principal stands
+	// for any user that no ACL mentions.
+	Request
 	// Rule is the ACL that causes the gain: a DENY of the source that has no effect at the destination, or an ALLOW that only the
 	// destination has. Rule is zero if the destination allows the request because the resource has no ACL.
 	Rule  ledger.ACL
 	Guess *Guess // nil if the user's principals are known for certain
 }
 
-// Gains finds the rights that users would gain by moving to the destination, and returns one example for each ACL that causes a gain. An
-// empty result means that the destination refuses every request that the source refuses, for all users who may move.
+// Gains finds the rights that users would gain by moving to the destination. It returns one example for each ACL that causes a gain. An
+// empty result means that the destination refuses every request that the source refuses. Users who can't move are not checked.
 //
-// There is one exception, for resources that the mirror neither selects nor mirrors. For these, the destination's own ACLs and its default
-// may allow more, unless the source has a DENY for the request. Without this exception, clients could never return to a cluster that has
-// more resources than were mirrored.
+// There is one exception, for resources that are outside the mirror: those that are not a mirrored topic, and whose ACLs the mirror is not
+// configured to copy. The destination may allow more on these, through its own ACLs or through allow.everyone.if.no.acl.found. That counts
+// as a gain only if the source has a DENY for the request. Without this exception, clients could never return to a cluster that has more
+// resources than were mirrored.
 func (c Clusters) Gains() []Gain {
 	compared := &comparison{
 		Clusters:        c,
@@ -63,13 +66,16 @@ type comparison struct {
 	from, to       *Authorizer
 	sourcePatterns []pattern
 
-	gains           []Gain
-	reportedRules   map[ledger.ACL]bool // the ACLs that cause the certain gains found so far
-	reportedGuesses map[Guess]bool      // the reasons for doubt in the uncertain gains found so far
+	gains         []Gain
+	reportedRules map[ledger.ACL]bool // the ACLs that cause the certain gains found so far
+	// If a user's principal is uncertain, the user's extra rights are reported once for each reason for the uncertainty. reportedGuesses
+	// holds the reasons that have been reported.
+	reportedGuesses map[Guess]bool
 }
 
-// run finds the gains. It examines only the ACLs that exist on just one cluster, because only such an ACL can cause a gain. So if the
-// clusters have the same ACLs, the cost is one lookup for each ACL.
+// run finds the rights that users would have on the destination but not on the source, and appends them to c.gains. Only an ACL that exists
+// on just one cluster can cause such a right, so run examines only those ACLs. If the clusters have the same ACLs, the cost is one lookup
+// for each ACL.
 func (c *comparison) run() {
 	everybody := principalPair{from: users.Everybody, to: users.Everybody}
 	commonDenies := c.missingDenies(everybody)
@@ -91,10 +97,11 @@ func (c *comparison) run() {
 	}
 }
 
-// missingDenies returns the source's DENY ACLs for exactly the principal m.from that the destination doesn't have.
+// missingDenies returns the source's DENY ACLs that are missing on the destination. It considers only ACLs that name exactly the principal
+// m.from.
 //
-// A DENY for a specific host always counts as missing, because the destination may see the same client under another address. That can be
-// the address of another instance, or Lockstep's address in place of the client's.
+// A DENY for a specific host always counts as missing, because the destination may see the same client under another address. For example,
+// a broker sees Lockstep's address if the client connects through Lockstep, and each instance has a different address.
 func (c *comparison) missingDenies(m principalPair) (lost []ledger.ACL) {
 	for _, r := range c.from.byPrincipal[m.from] {
 		present := r.Host == anyHost && c.to.has(withPrincipal(m.to, r))
@@ -115,9 +122,10 @@ func (c *comparison) extraAllows(m principalPair) (extra []ledger.ACL) {
 	return extra
 }
 
-// unguarded returns the selected resources that everybody may use at the destination because they have no ACL there. It omits the resources
-// that are open in the same way at the source. It checks the patterns of the source's ACLs, the mirrored topics, and the wildcard of each
-// type of resource.
+// unguarded returns the resources that have no ACL on the destination, if the destination lets everybody use such resources. It omits those
+// that everybody may use on the source for the same reason. It also omits those that are neither mirrored nor selected for copying ACLs.
+//
+// The candidates are the resources in the source's ACLs, the mirrored topics, and the wildcard of each type of resource.
 func (c *comparison) unguarded() []pattern {
 	if !c.to.allowIfNoACL {
 		return nil
@@ -162,12 +170,13 @@ func (c *comparison) topicsOf(p pattern) []string {
 	return c.Topics[first:end]
 }
 
-// comparedFully reports whether an ALLOW of the destination must be compared with the source's ACLs on all resources that the ALLOW covers.
-// If not, the ALLOW is compared only on the mirrored topics.
+// comparedFully reports whether all resources of the destination's ACL allow must be checked for rights that the source doesn't grant. That
+// is the case if Lockstep has created the ACL, or if the mirror is configured to copy ACLs for its resource. Otherwise only the mirrored
+// topics are checked.
 func (c *comparison) comparedFully(allow ledger.ACL) bool { return c.Copies[allow] || c.Selects(allow) }
 
-// checkDeny searches for gains on the resources of a DENY of the source, and on each overlap between that DENY and an ALLOW of the
-// destination.
+// checkDeny searches for requests that the source's ACL deny forbids, and that the destination would allow for the user m. It first tests
+// the DENY's resources as a whole. Then, for each ALLOW on the destination, it tests the resources that both ACLs cover.
 func (c *comparison) checkDeny(m principalPair, deny ledger.ACL) {
 	if c.alreadyReported(m, deny) {
 		return
@@ -186,7 +195,7 @@ func (c *comparison) checkDeny(m principalPair, deny ledger.ACL) {
 	}
 }
 
-// checkAllow searches for gains on the resources of an ALLOW of the destination.
+// checkAllow searches for requests that the destination's ACL allow permits for the user m, and that the source refuses.
 func (c *comparison) checkAllow(m principalPair, allow ledger.ACL) {
 	if c.alreadyReported(m, allow) {
 		return
@@ -211,7 +220,8 @@ func (c *comparison) checkAllow(m principalPair, allow ledger.ACL) {
 	}
 }
 
-// checkUnguarded searches for gains on the resources that everybody may use at the destination because they have no ACL.
+// checkUnguarded searches for requests of the user m that the source refuses, and that the destination allows because the resource has no
+// ACL there. unguarded lists the resources without an ACL.
 func (c *comparison) checkUnguarded(m principalPair, unguarded []pattern) {
 	for _, p := range unguarded {
 		if c.alreadyReported(m, ledger.ACL{}) {
@@ -221,18 +231,19 @@ func (c *comparison) checkUnguarded(m principalPair, unguarded []pattern) {
 	}
 }
 
-// alreadyReported reports whether an earlier gain has the same cause: the same ACL, or the same doubt about a user's principal. Another
-// such gain would only repeat the message.
+// alreadyReported reports whether another finding for this user and ACL would only repeat a message. That is the case if an extra right on
+// the destination has been reported for the same ACL. If the user's principal is uncertain, it is also the case if the reason for the
+// uncertainty has been reported.
 func (c *comparison) alreadyReported(m principalPair, rule ledger.ACL) bool {
 	if c.reportedRules[rule] {
-		return true // A gain that is certain has been found for this rule already.
+		return true // This ACL has been reported already, for a user whose principals are known for certain.
 	}
 	// m.guess is set if it is not known which principal the brokers give the user. Each such doubt is reported only once, whatever the ACL.
 	return m.guess != nil && c.reportedGuesses[*m.guess]
 }
 
-// checkPattern tries each operation on one resource name that represents the pattern p. If the ACL rule makes the user gain the right to an
-// operation, checkPattern adds that gain to the result.
+// checkPattern tests each operation for the user m, on one resource name that represents the pattern p. It looks for an operation that the
+// source refuses and the destination allows, because of the given ACL. It appends such an operation to c.gains.
 func (c *comparison) checkPattern(m principalPair, rule ledger.ACL, p pattern, host string) {
 	for _, operation := range Operations(p.resource) {
 		q := Request{Host: host, Operation: operation, Resource: p.resource, Name: p.sampleName()}
@@ -249,8 +260,8 @@ func (c *comparison) checkPattern(m principalPair, rule ledger.ACL, p pattern, h
 	}
 }
 
-// causes returns the ACLs because of which the user m would gain the request q, as values for [Gain].Rule. The result is empty if the user
-// gains nothing.
+// causes checks whether the source refuses the request q for the principal m.from, while the destination allows it for m.to. If so, causes
+// returns the ACLs that are responsible, as values for [Gain].Rule. Otherwise the result is empty.
 func (c *comparison) causes(m principalPair, q Request) []ledger.ACL {
 	q.Principal = m.from
 	was := c.from.match(q)
@@ -262,7 +273,7 @@ func (c *comparison) causes(m principalPair, q Request) []ledger.ACL {
 	if m.excluded {
 		will.allows = slices.DeleteFunc(will.allows, func(r ledger.ACL) bool { return r.Principal != users.Everybody })
 		will.open = false
-	} else { // A DENY for a specific host may not match the client at the destination (see missingDenies).
+	} else { // Ignore each DENY for a specific host, because the destination may see the client under another address.
 		will.denies = slices.DeleteFunc(will.denies, func(r ledger.ACL) bool { return r.Host != anyHost })
 	}
 	switch {

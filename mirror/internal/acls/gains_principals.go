@@ -18,18 +18,18 @@ const unknownPrincipal = ""
 // cluster. The user's rights on the two clusters are compared.
 type movingUser struct {
 	froms, tos []string // the user's possible principals at the source and at the destination
-	// otherFroms and otherTos are further possible principals, for a user whose principal is uncertain. All such users share the same
-	// slices.
+	// otherFroms and otherTos are set only if the user's principal at that cluster is uncertain. The user might then be any principal in
+	// the cluster's ACLs that the users file doesn't map. These candidates are the same for all such users, so the slices are shared.
 	otherFroms, otherTos []string
 	// guess says why the principals are uncertain. It is nil if the users file or the login itself determines the principals.
 	guess *Guess
-	// excluded is true if the operator has excluded the principal. Such a user is checked only for rights that an ALLOW for all users
-	// grants.
+	// excluded is true if the principal's ACLs are not copied, normally because of acls.exclude_principals. The destination's ALLOW ACLs
+	// for that principal are then ignored, and only those for all users count.
 	excluded bool
 }
 
-// principalPair is a user who may move to the destination, with one possible principal at the source and one at the destination. The rights
-// of the two principals are compared.
+// principalPair is a user's principal at the source, together with the same user's principal at the destination. The two are compared to
+// find rights that the user would gain by moving. A user whose principals are uncertain has one pair for each possibility.
 type principalPair struct {
 	*movingUser
 	from, to string
@@ -55,8 +55,9 @@ type Guess struct {
 	Key  string      // if User is nil: the broker config in which the clusters differ
 }
 
-// movingUsers returns all users who may move to the destination. Users whose principals are certain come first. So a gained right is blamed
-// on an uncertain principal only if nothing else explains it.
+// movingUsers returns all users who may move to the destination. The users whose principals are known for certain come first, and those
+// whose principals must be guessed come last. So a message about extra rights on the destination rests on a guess only if no known
+// principal has those rights.
 func (c *comparison) movingUsers() []movingUser {
 	var certain, guessed []movingUser
 	for _, m := range slices.Concat(c.listedUsers(), c.unlistedUsers()) {
@@ -72,7 +73,9 @@ func (c *comparison) movingUsers() []movingUser {
 // listedUsers returns the users that have an entry in the users file.
 func (c *comparison) listedUsers() (all []movingUser) {
 	n := c.Names
-	// A source principal without a DENY gains no more rights than a principal that appears in no ACL. So it needs no comparison of its own.
+	// If a user's principal is uncertain, several candidates are tried, to find rights that the user has only on the destination. One
+	// candidate is always unknownPrincipal, which no ACL mentions. Only a DENY can give a source principal fewer rights than that
+	// candidate, so source principals without a DENY are left out.
 	othersFrom := slices.DeleteFunc(unmappedPrincipals(c.from, n.AtDestination), func(p string) bool {
 		return !slices.ContainsFunc(c.from.byPrincipal[p], isDeny)
 	})
@@ -120,8 +123,8 @@ func (c *comparison) unlistedUsers() (all []movingUser) {
 		case n.Renames() && isAnothersName && !knownToSource: // This is the destination principal of a user with an entry.
 		case c.isLockstep(p) && p != principals.Anonymous: // No client may use Lockstep's login.
 		default:
-			// If Lockstep has no login, it shares its principal with all clients without a login. Lockstep needs that principal's rights,
-			// so the principal is treated as excluded.
+			// If Lockstep has no login, it is ANONYMOUS, like all clients without a login. The destination's ALLOW ACLs for that principal
+			// are then needed by Lockstep itself. Setting excluded keeps them from being reported as extra rights of clients.
 			m := movingUser{
 				froms:    []string{p},
 				tos:      []string{p},
@@ -155,8 +158,8 @@ func unmappedPrincipals(a *Authorizer, rename func(string) (string, bool)) []str
 	})
 }
 
-// isLockstep reports whether a principal of the destination belongs to a Lockstep installation. The principal can't always be derived from
-// the login, but only Lockstep has an ACL for the ledger topic.
+// isLockstep reports whether a principal of the destination belongs to a Lockstep installation. Lockstep's principal can't always be
+// derived from its credentials. So any principal with an ACL to read the ledger topic counts too, because only Lockstep has such an ACL.
 func (c *comparison) isLockstep(principal string) bool {
 	if principal == c.OwnPrincipal {
 		return true

@@ -14,7 +14,8 @@ import (
 // that the messages need.
 type GainReporter struct {
 	Mirror string
-	// Kept holds the copied ACLs that Lockstep keeps because the source has lost many ACLs at once. They have the destination's principals.
+	// Kept holds copied ACLs whose originals are gone from the source. Lockstep keeps the copies if many originals disappear at once,
+	// because that may be an accident. The principals are named as on the destination.
 	Kept map[ledger.ACL]bool
 	Tool problem.Command // kafka-acls.sh with the flags that connect to the destination, or nil
 	// NoAuthorizer is true if the destination has no authorizer, and so allows everything.
@@ -68,7 +69,8 @@ func (w GainReporter) reasonOf(g Gain) gainReason {
 	return allowExtra
 }
 
-// Problems groups the gains by their reason, and returns one problem for each group. Each problem blocks a switch.
+// Problems turns the rights that users would gain on the destination into problems for the operator, one for each kind of cause. Each
+// problem blocks a switch.
 func (w GainReporter) Problems(gains []Gain) (found []problem.Problem) {
 	_, to := w.clusterNames()
 	var grouped [numReasons][]Gain
@@ -154,8 +156,8 @@ func guessedUsers(gains []Gain, examples int) string {
 	return "it is not known under which principal the " + gains[0].Guess.At + " sees the user at " + problem.ListFirst(places, examples)
 }
 
-// ruleClause returns the end of a message about an uncertain gain, which says which ACL the gain depends on. It returns "" if no ACL causes
-// the gain.
+// ruleClause returns the words ", and the ACL … depends on that", which name g.Rule. They end a message that says why a user's rights on
+// the destination may differ, such as an unknown principal. ruleClause returns "" if g.Rule is zero.
 func (g Gain) ruleClause() string {
 	if g.Rule == (ledger.ACL{}) {
 		return ""
@@ -163,7 +165,8 @@ func (g Gain) ruleClause() string {
 	return ", and the ACL " + problem.Name(g.Rule.String(), 300) + " depends on that"
 }
 
-// denyPrincipal returns the principal for which the missing DENY must be added at the destination.
+// denyPrincipal is for the case that g.Rule is a DENY that only the source has. It returns the principal for which that DENY must be added
+// on the destination.
 func (g Gain) denyPrincipal() string {
 	if g.Rule.Principal == users.Everybody {
 		return users.Everybody

@@ -31,11 +31,12 @@ func Rename(n principals.Translator, rules []ledger.ACL) (renamed, unmapped []le
 	return renamed, unmapped
 }
 
-// NewRenamedPlan is like [NewPlan], for clusters on which a user may have different principals.
+// NewRenamedPlan is like [NewPlan], for clusters on which a user may have different principals. It translates the source's principals with
+// the users file.
 //
-// The plan's Memory stores the source's ACLs with the source's principals, and the ACLs that Lockstep has added with the destination's
-// principals. So a change of the users file doesn't look as if the source had lost ACLs, and the change takes effect even if the source is
-// gone.
+// The result's Memory is the list of ACLs that is stored in the ledger for the next sync. In that list, the source's ACLs keep their
+// untranslated principals, and are translated anew at each sync. So a change of the users file doesn't look as if the source had lost ACLs,
+// and takes effect even if the source is gone. The ACLs that Lockstep has added are listed with the destination's principals.
 func NewRenamedPlan(n principals.Translator, want, have, memory []ledger.ACL, deferred func(ledger.ACL) bool) Plan {
 	if !n.Renames() {
 		return NewPlan(want, have, memory, deferred)
@@ -69,9 +70,11 @@ func NewRenamedPlan(n principals.Translator, want, have, memory []ledger.ACL, de
 	return p
 }
 
-// WithoutStale removes from rules the ACLs that the mirror in the opposite direction has copied to the source under a different users file.
-// theirs is that mirror's [Plan].Memory. Such an ACL would be copied back for a different user, and each mirror would then keep the other
-// mirror's copy in existence.
+// WithoutStale removes outdated copies from rules, which are the source's ACLs. A mirror in the opposite direction may have copied an ACL
+// to the source. That copy is outdated if the users file has changed since, and now maps its principal to another user. This mirror would
+// copy the ACL back for that other user, and from then on each mirror would keep the other's copy alive.
+//
+// theirs is the opposite mirror's list in the ledger of the ACLs that it has read and added ([Plan].Memory).
 func WithoutStale(n principals.Translator, rules, theirs []ledger.ACL) []ledger.ACL {
 	copies := map[ledger.ACL]bool{}
 	originals := map[ledger.ACL]bool{}
@@ -89,9 +92,9 @@ func WithoutStale(n principals.Translator, rules, theirs []ledger.ACL) []ledger.
 	})
 }
 
-// UnmappedProblems reports the ACLs that [Rename] could not translate to a principal of the destination. An untranslated DENY blocks a
-// switch if its user may move. That holds even if no ALLOW for all users covers the request, because it is not known which of the
-// destination's own ACLs apply to that user.
+// UnmappedProblems reports the ACLs that [Rename] could not translate to a principal of the destination, and that are therefore not copied.
+// Such a DENY blocks a switch if the switch could move clients with the DENY's principal. It blocks even if the destination seems to allow
+// that user nothing, because without the user's principal it is not known which ACLs apply there.
 func UnmappedProblems(n principals.Translator, unmapped []ledger.ACL) (found []problem.Problem) {
 	denied := map[string]bool{}
 	for _, r := range unmapped {

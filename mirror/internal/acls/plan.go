@@ -93,8 +93,8 @@ func allowsChanges(r ledger.ACL) bool {
 	return false
 }
 
-// readOnlyParts returns the ACLs for reading and describing that r implies, if r is for the operation ALL. Otherwise it returns nil. These
-// ACLs are granted in place of r while the copying of r is deferred.
+// readOnlyParts returns the READ, DESCRIBE and DESCRIBE_CONFIGS parts of an ACL for the operation ALL. For any other ACL it returns nil. An
+// ACL that allows changes to a topic is not copied while the topic is being mirrored. Until then, these parts are granted in its place.
 func readOnlyParts(r ledger.ACL) []ledger.ACL {
 	if r.Operation != "ALL" {
 		return nil
@@ -110,18 +110,22 @@ func readOnlyParts(r ledger.ACL) []ledger.ACL {
 // Plan lists the ACLs to create and to remove on the destination, so that the destination has the source's selected ACLs.
 type Plan struct {
 	Create, Remove, Deferred []ledger.ACL
-	// Memory lists the source's ACLs and the ACLs that Lockstep has added. It must be stored in the ledger before any change is made.
+	// Memory is the list that the next sync reads from the ledger. It has the source's ACLs, to notice when they disappear. It also has the
+	// ACLs that Lockstep has added, because Lockstep may remove only those. Memory must be stored in the ledger before any change is made.
 	Memory []ledger.ACL
-	// Kept lists the ACLs that the source has lost, and that are treated as if the source still had them. The caller sets Kept.
+	// Kept lists ACLs that have disappeared from the source in large numbers at once. That may be an accident, so they are treated as if
+	// the source still had them. The caller sets Kept.
 	Kept     []ledger.ACL
 	Unmapped []ledger.ACL // the source's ACLs whose principal has no counterpart at the destination
 
 	inStep int
 }
 
-// NewPlan compares the source's selected ACLs (want) with all ACLs of the destination (have). memory is the Memory of the previous plan,
-// and deferred reports whether an ACL must not be copied yet. The plan removes only ACLs that Lockstep has added. An ACL that the
-// destination already had never counts as added by Lockstep.
+// NewPlan compares the source's selected ACLs (want) with all ACLs of the destination (have). deferred reports whether an ACL must not be
+// copied yet.
+//
+// The plan removes only ACLs that Lockstep has added. The parameter memory says which ones those are: it is the list that the previous sync
+// stored in the ledger. An ACL that the destination already had never counts as added by Lockstep.
 func NewPlan(want, have, memory []ledger.ACL, deferred func(ledger.ACL) bool) Plan {
 	var p Plan
 	exists := map[ledger.ACL]bool{}
@@ -237,7 +241,8 @@ func (p *Plan) Copies() map[ledger.ACL]bool {
 	return out
 }
 
-// InStep returns the number of ACLs that need no change and are not deferred.
+// InStep returns the number of ACLs that are already as they should be on the destination. It doesn't count ACLs whose copying waits for a
+// topic's failover.
 func (p *Plan) InStep() int { return p.inStep }
 
 // ExistingCopies returns the ACLs that Lockstep has added earlier, that still exist on the destination, and that the plan doesn't remove.
@@ -249,7 +254,8 @@ func (p *Plan) ExistingCopies() map[ledger.ACL]bool {
 	return out
 }
 
-// Settled reports whether the destination needs no change, and memory already lists the source's current ACLs.
+// Settled reports whether the sync has nothing to do: no ACL must be created or removed, and the ledger already lists the source's current
+// ACLs. The parameter is the list of ACLs that the previous sync stored in the ledger.
 func (p *Plan) Settled(memory []ledger.ACL) bool {
 	wanted := func(rules []ledger.ACL) map[ledger.ACL]bool {
 		out := map[ledger.ACL]bool{}

@@ -33,7 +33,8 @@ type Entry[T any] struct {
 	changed uint64 // the set's clock when the entry last moved in Set.order
 }
 
-// Add adds value to the set, and returns its entry. The entry is idle, and counts as changed.
+// Add adds value to the set, and returns its entry. The entry starts without work to do. Each caller of [Set.Since] still gets the value
+// once, as a recent change.
 func (s *Set[T]) Add(value T) *Entry[T] {
 	m := s.NewEntry(value)
 	m.Insert()
@@ -44,7 +45,8 @@ func (s *Set[T]) Add(value T) *Entry[T] {
 // yet.
 func (s *Set[T]) NewEntry(value T) *Entry[T] { return &Entry[T]{set: s, value: value} }
 
-// Insert adds an entry that [Set.NewEntry] has returned to its set. The entry is idle, and counts as changed.
+// Insert makes an entry from [Set.NewEntry] part of its set. The entry starts without work to do. Each caller of [Set.Since] still gets its
+// value once, as a recent change.
 func (m *Entry[T]) Insert() {
 	s := m.set
 	s.mu.Lock()
@@ -73,8 +75,8 @@ func (m *Entry[T]) Remove() {
 	}
 }
 
-// SetReason sets the reason r on the entry if has is true, and otherwise clears it. Either way, [Set.Since] returns the entry at least once
-// more.
+// SetReason sets or clears r, one of the reasons for which the entry has work to do. Either way the entry counts as changed, so each caller
+// of [Set.Since] gets the entry's value at its next call.
 func (m *Entry[T]) SetReason(r Reason, has bool) {
 	s := m.set
 	s.mu.Lock()
@@ -96,10 +98,12 @@ func (m *Entry[T]) SetReason(r Reason, has bool) {
 	m.changed = s.clock
 }
 
-// Touch makes [Set.Since] return the entry once more to every caller.
+// Touch marks the entry as changed, without giving it work to do. A loop that polls the set for changes with [Set.Since] then visits the
+// entry once more.
 func (m *Entry[T]) Touch() { m.SetReason(0, false) }
 
-// Idle reports whether the entry is in the set and has no reason to be active. since is the moment of the entry's last change.
+// Idle reports whether the entry has no work to do. It returns false for an entry that is not part of its [Set]. The result since is the
+// set's logical time at the entry's last change.
 func (m *Entry[T]) Idle() (since Cursor, idle bool) {
 	m.set.mu.Lock()
 	defer m.set.mu.Unlock()
@@ -129,7 +133,7 @@ func (s *Set[T]) Since(c *Cursor) (values []T, removed bool) {
 	return values, removed
 }
 
-// Active appends the values of the active entries to list.
+// Active appends to list the values of all entries that have work to do.
 func (s *Set[T]) Active(list []T) []T {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -37,17 +37,18 @@ const (
 	MergeOffsets = 1 << 20
 )
 
-// Eagerness is a level that says how large a source batch may be, and still be merged with adjacent batches to save a round trip. The level
-// rises with the time that the destination takes to respond.
+// Eagerness is a level that limits the size of the source batches that the mirror merges into one. Merging costs CPU time, and saves round
+// trips to the destination. So the slower the destination responds, the higher the level, and the larger the batches that are merged.
 type Eagerness uint8
 
-// Each level also merges all batches that the lower levels merge.
+// These are the values of Eagerness, in rising order. A higher value permits merging larger batches.
 const (
 	OnlySmall Eagerness = iota
-	// Uncompressed also merges uncompressed batches whose size is up to half of MergeMax. It also allows the merged batch to be larger.
+	// Uncompressed is the level at which an uncompressed batch may be merged if its size is at most half of MergeMax. The limit for the
+	// merged batch rises from MergeMax to MergeMaxFar.
 	Uncompressed
-	// Compressed also merges compressed batches of that size. Gzip batches are excluded, because compressing them again takes longer than a
-	// round trip.
+	// Compressed is the level at which a compressed batch may be merged too, if its size is at most half of MergeMax. Gzip batches keep
+	// their lower limit, because compressing them again takes longer than the round trip that merging saves.
 	Compressed
 )
 
@@ -68,13 +69,15 @@ type Merger struct {
 	largest  int            // the size of the largest batch in list
 	size     int
 	sparse   bool // true if there are holes inside or between the batches in list
-	// HoleBase is the offset from which the hole before the next batch is measured. It is the base offset of the newest queued batch plus
-	// that batch's number of records.
+	// HoleBase is the base offset of the newest queued batch plus its number of records. The next batch's header stores its distance from
+	// HoleBase, so that readers can detect a missing batch. The queued batch's true end isn't used, because its header doesn't show that
+	// end once its records are renumbered.
 	HoleBase int64
 }
 
-// CanAdd reports whether c can be merged with the collected batches (ok), and whether the merged batch would have holes (sparse). If
-// compacted is true, batches without holes inside may also be merged across the holes between them.
+// CanAdd reports whether c can be merged with the collected batches (ok), and whether the merged batch would have holes (sparse). A hole
+// between c and the collected batches normally prevents merging. It doesn't if the topic is compacted, if the mirror has a backlog, or if
+// the batches have holes already.
 func (r *Merger) CanAdd(c Chunk, compacted bool) (ok, sparse bool) {
 	n := len(r.list)
 	if n == 0 {
@@ -142,8 +145,9 @@ func (r *Merger) Add(c Chunk, sparse bool) {
 	r.largest = max(r.largest, c.Batch.Size())
 }
 
-// Take empties the Merger, and returns one chunk that describes all collected batches. parts are the batches that the caller must merge, or
-// nil if there was only one batch.
+// Take empties the Merger, and hands the collected batches to the caller, who merges them with [Recode]. The result all describes the
+// merged batch: its offsets, its number of records and its header. The result parts lists the batches to merge, or is nil if there is only
+// one batch.
 func (r *Merger) Take() (all Chunk, parts []protocol.Batch) {
 	all = r.list[0]
 	if len(r.list) > 1 {
@@ -177,18 +181,20 @@ func (r *Merger) Clear() {
 // HasHoles reports whether some offsets inside the batch of c have no record.
 func HasHoles(c Chunk) bool { return c.Stamp.Flags&epoch.FlagRenumbered != 0 }
 
-// NextHole returns the size of the hole before the next batch, as it is stored in that batch's header. The batch has count records from the
-// offset base. NextHole advances HoleBase past the batch.
+// NextHole returns how many offsets without records precede the next batch to write, encoded for that batch's header. The arguments are the
+// batch's base offset and its number of records. NextHole stores their sum in r.HoleBase, from which the following hole is measured.
 func (r *Merger) NextHole(base, count int64) uint8 {
 	h := holeField(base - r.HoleBase)
 	r.HoleBase = base + count
 	return h
 }
 
-// IsSmall reports whether c is small enough to be worth merging even if the destination responds quickly.
+// IsSmall reports whether the batch of c is so small that merging it with adjacent batches always pays. Merging saves a round trip to the
+// destination, so larger batches are worth merging only if the destination is slow.
 func IsSmall(c Chunk) bool { return (&Merger{}).WorthMerging(c) }
 
-// WorthMerging reports whether c is worth merging. Unlike IsSmall, it accepts larger batches when the destination is slow.
+// WorthMerging reports whether the batch of c should be merged with adjacent batches, to save a round trip to the destination. The size
+// limit depends on r.Eager: the longer a round trip takes, the larger the batches for which merging pays.
 func (r *Merger) WorthMerging(c Chunk) bool {
 	switch {
 	case c.Batch == nil:
@@ -197,8 +203,8 @@ func (r *Merger) WorthMerging(c Chunk) bool {
 		// The batch's header says when the log cleaner may remove its tombstones, and a merged batch would lose that time.
 		return false
 	case c.Batch.LogAppendTime() && (!r.Backlogged || !r.MergeAppendTimes):
-		// Merging would have to move the batch's append time into its records. That is done only when the mirror has a backlog, and all
-		// proxies can restore the times.
+		// A merged batch has only one LogAppendTime, so each part's time would have to be stored in its records. That is done only if two
+		// conditions hold: the mirror has a backlog, and every proxy is new enough to show clients those stored times.
 		return false
 	}
 	return worthMerging(c.Batch.Codec(), c.Batch.Size(), r.Eager)

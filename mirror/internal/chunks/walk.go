@@ -25,9 +25,12 @@ type Chunk struct {
 	Batch protocol.Batch // the batch as the source sent it, or nil for a range to skip
 	Base  int64          // the chunk covers the source offsets [Base, Next)
 	Next  int64
-	Count int64 // Count is the number of offsets that the batch occupies on the destination, where it has no holes.
+	// Count is the number of offsets that the batch occupies in the destination broker's log. If the batch has holes, its records are
+	// renumbered without them, so Count is less than Next-Base.
+	Count int64
 	Epoch int32
-	// Stamp holds the source offset and epoch for the mirrored batch's header. Only its field Gen is not set yet.
+	// Stamp holds the source offset and epoch for the mirrored batch's header. Walk leaves Stamp.Gen unset, and the code that writes the
+	// batch fills it in.
 	Stamp       protocol.Stamp
 	NeedsRecode bool  // the batch has holes or LogAppendTime, and needs Densify
 	TxnOpen     bool  // for a skipped range: a source transaction is open at Next
@@ -38,10 +41,15 @@ type Chunk struct {
 // carries it from one Fetch response to the next.
 type Cursor struct {
 	Position int64 // the next source offset to copy
-	// Floor is the source offset at which the mirrored and queued batches end. Floor is never below the start of the part of the log that
-	// the mirror is now writing. A batch that begins below Position is appended whole, unless the batch also begins below Floor.
-	Floor    int64
-	HoleBase int64 // the offset from which the hole before the next batch is measured
+	// Floor is the lowest source offset at which the next batch to append may begin. It is the end of the last batch that was mirrored or
+	// queued, or the offset at which mirroring last began anew, if that is higher. Position can be above Floor, because it also advances
+	// past skipped offsets.
+	//
+	// A batch that begins below Position is appended whole if it begins at or above Floor. Otherwise [Walk] ends with EndOverlap.
+	Floor int64
+	// HoleBase is the previous copied batch's base offset plus its number of records. The next batch's header stores its distance from
+	// HoleBase, so that readers can detect a missing batch. Unlike Position, HoleBase doesn't advance past skipped offsets.
+	HoleBase int64
 	Epoch    int32 // the leader epoch of the last batch that was read, or -1
 	Open     OpenTxns
 	// Producers observes every batch before the mirror overwrites the producer fields in the batch's header. It may be nil.
@@ -60,7 +68,8 @@ const (
 	// EndNewerEpoch means that a batch's leader epoch is newer than the request's (UL-03). The batch is fetched again with newer metadata.
 	EndNewerEpoch
 	EndEpochFell // a batch's leader epoch is below the previous batch's, which no Kafka log allows
-	// EndBareMirror means that a batch was written by a Lockstep mirror. So the source is being read without its proxy (H18).
+	// EndBareMirror means that the source is itself a Lockstep copy, and is being read directly from its brokers (H18). A batch still has
+	// the header that a mirror wrote, whereas Lockstep's proxy would have restored the original offsets.
 	EndBareMirror
 	EndOldFormat   // the messages have format v0 or v1
 	EndCorrupt     // the bytes are not a valid batch
@@ -129,8 +138,8 @@ func Walk(
 		case requestEpoch >= 0 && e > requestEpoch:
 			end.Kind = EndNewerEpoch
 		case b.ProducerID() < -1:
-			// Only a Lockstep mirror writes such a producer id. The batch's offsets are then the broker's own rather than those that
-			// clients see, and must not be mirrored (H18).
+			// Only a Lockstep mirror writes such a producer id, and Lockstep's proxy never shows it. So the source is itself a copy, and is
+			// being read directly from its brokers. Their offsets differ from those that clients see, and must not be mirrored (H18).
 			end.Kind = EndBareMirror
 			end.Err = ErrBareMirror
 		case e < st.Epoch:
@@ -218,8 +227,10 @@ func holeField(n int64) uint8 {
 }
 
 // OpenTxns tracks whether any transaction of the source is open at the offset that the mirror has reached. Each mirrored batch stores this
-// as a flag in its header, so a failover can find out whether the log ends inside a transaction (M11). After a restart, earlier
-// transactions are unknown, so a transaction is assumed to be open up to the offset Until.
+// as a flag in its header, so a failover can find out whether the log ends inside a transaction (M11).
+//
+// When the mirror resumes, it may not know which transactions began below its position. It then sets Until to the source's high watermark,
+// and assumes that a transaction is open up to that offset.
 type OpenTxns struct {
 	pids  map[int64]struct{}
 	Until int64 // a batch that ends below this offset may be inside an unknown transaction

@@ -1,5 +1,5 @@
-// Package coalesce combines the requests of concurrent callers. A broker replicates only one request of a connection at a time, so if a
-// thousand partitions each send their own request, they wait for each other.
+// Package coalesce combines the requests of concurrent callers. A broker handles the requests of one connection one at a time, and each
+// write waits for replication. So if a thousand partitions each send their own request, they wait for each other.
 package coalesce
 
 import (

@@ -20,20 +20,20 @@ type Broker interface {
 }
 
 const (
-	// sharedLinger is how long a look-up waits for other look-ups to share a request with. Partitions whose last look-ups shared a response
-	// can then share the next request too.
+	// sharedLinger is how long a request for one partition, such as ListOffsets, waits to be combined with those of other callers. The
+	// callers of one combined request get their responses at the same moment. This short wait lets their next requests be combined again.
 	sharedLinger = 2 * time.Millisecond
-	// sharedReads is how many Fetch requests of one caller may be combined with those of other callers. A longer scan needs larger
-	// responses.
+	// sharedReads is how many Fetch requests of one caller may be combined with those of other callers. A combined Fetch returns few bytes
+	// for each partition. A caller that fetches more often is scanning a log, and is faster with large Fetch requests of its own.
 	sharedReads = 4
 	// These limit the size of the response to a combined Fetch. sharedPartitionBytes is the default batch.size of the Java producer.
 	sharedPartitionBytes = 16 << 10
 	sharedBytes          = 4 << 20
 )
 
-// Share is like With, for a function f that only reads. Each request of f for a single partition is combined with the requests of other
-// callers. That saves the broker work, because a request costs far more than a further partition in a request. If a combined request gives
-// f no usable response, that request and all later requests of f are sent separately.
+// Share calls f with a [Broker] for addr. f must only read. If f sends a request for a single partition, that request is combined with
+// those of other callers. That saves the broker work, because a request costs far more than a further partition in a request. If a combined
+// request gives f no usable response, that request and all later requests of f are sent separately.
 func (p *Pool) Share(ctx context.Context, addr string, f func(Broker) error) error {
 	p.mu.Lock()
 	// The broker's API versions are cached. Otherwise each caller would borrow a connection to get them, and many new connections would be
@@ -216,9 +216,9 @@ func mergeRequests(all []*partitionRequest) kmsg.Request {
 	return req
 }
 
-// splitResponse splits a combined response into one response for each partition, and passes these to each. good reports whether the
-// partition's response is usable. A Fetch response is usable only if it contains a whole batch, because the other partitions may have used
-// up the size limit.
+// splitResponse splits a combined response into one response for each partition, and calls the given function with every one. The argument
+// good says whether the partition's response is usable. A Fetch response is usable only if it contains a whole batch, because the other
+// partitions may have used up the size limit.
 func splitResponse(resp kmsg.Response, each func(about partitionRef, good bool, partResp kmsg.Response)) {
 	switch r := resp.(type) {
 	case *kmsg.ListOffsetsResponse:

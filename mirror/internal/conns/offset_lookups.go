@@ -50,7 +50,8 @@ type offsetLookup struct {
 // maxLookups is the maximum number of partitions in one request.
 const maxLookups = 1000
 
-// errRetrySeparately means that a shared request failed. A separate request for the partition may still succeed.
+// errRetrySeparately means that a ListOffsets request for the partitions of several callers has failed as a whole. Each caller should retry
+// with a request for just its own partition.
 var errRetrySeparately = errors.New("the question for many partitions at once failed")
 
 // NewOffsetLookups returns an OffsetLookups that sends its requests through pool.
@@ -111,7 +112,8 @@ func (x *offsetLookup) result(ctx context.Context, pool *Pool, kind lookupKind) 
 	return off, err
 }
 
-// enqueue adds x to its queue, and reports whether x's caller must send a request at once.
+// enqueue adds the look-up x to the queue for the next ListOffsets request of its kind. It returns true if no such request is in flight,
+// and x's caller must then send one. Otherwise the caller waits until it gets its result, or until its turn to send comes.
 func (e *OffsetLookups) enqueue(kind lookupKind, x *offsetLookup) (first bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

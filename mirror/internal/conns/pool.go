@@ -199,7 +199,7 @@ func (p *Pool) put(c *kconn.Conn) {
 }
 
 // Trim closes the idle connections that have not been used since the last call of Trim, but keeps one connection to each address. It also
-// closes the spare connections that are too old.
+// closes each connection that [Pool.Warm] opened in advance for a fetcher, if no fetcher has taken it within spareTTL.
 func (p *Pool) Trim() {
 	var needless []*kconn.Conn
 	p.mu.Lock()
@@ -264,7 +264,8 @@ func (p *Pool) WithUnlimited(ctx context.Context, addr string, f func(c *kconn.C
 		case err == nil || !broken:
 			return err // The call has succeeded, or its error is not that of a broken connection.
 		case try >= lookupConns:
-			// More connections have broken than the pool keeps idle. So the cause is not that the broker has closed idle connections.
+			// The retries are meant for idle connections that the broker has closed. The pool keeps at most lookupConns idle connections,
+			// and more than that have now failed. So the cause is something else, and further retries wouldn't help.
 			return err
 		case ctx.Err() != nil:
 			return err // The caller's context has ended, so f is not retried.
@@ -272,7 +273,8 @@ func (p *Pool) WithUnlimited(ctx context.Context, addr string, f func(c *kconn.C
 	}
 }
 
-// Unused returns the number of idle connections to addr, and the spare connection or nil. All these connections stay in the pool.
+// Unused returns the number of idle connections to addr. It also returns the connection that [Pool.Warm] has opened in advance for the
+// first fetcher, or nil. All these connections stay in the pool.
 func (p *Pool) Unused(addr string) (idle int, spare *kconn.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

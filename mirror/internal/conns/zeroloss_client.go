@@ -9,9 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
-// Clients holds two Kafka clients for one cluster: the ordinary client, and a second client for work that producers to zero_loss topics
-// wait for. A client has only one connection to a broker for each kind of request. So without the second client, that work would queue
-// behind a fill or a sync of all topics.
+// Clients holds two kgo.Clients for one cluster: one for the urgent work of zero_loss topics, and one for everything else. That work is
+// urgent because producers wait for it. A kgo.Client has only one connection to a broker for each kind of request. So with a single client,
+// the urgent work would queue behind slow work, such as a fill or the periodic check of all topics.
 type Clients struct {
 	ordinary *kgo.Client
 	opts     []kgo.Opt
@@ -21,13 +21,15 @@ type Clients struct {
 	closed    bool
 }
 
-// NewClients returns a Clients that uses ordinary as the ordinary client. opts are the options with which ordinary was created. The caller
-// remains responsible for closing ordinary.
+// NewClients returns a Clients that uses the given client for all work except that of zero_loss topics. For those topics, a second client
+// is created when needed, from opts. These must be the options of the given client. The caller remains responsible for closing the given
+// client.
 func NewClients(ordinary *kgo.Client, opts []kgo.Opt) *Clients {
 	return &Clients{ordinary: ordinary, opts: opts}
 }
 
-// For returns the second client if ctx has the priority of zero_loss topics, and otherwise the ordinary client.
+// For returns the Kafka client to use for a request. If ctx carries the value [priority.Protected], which marks work for zero_loss topics,
+// For returns a client that is reserved for such work. Otherwise it returns the general client.
 func (c *Clients) For(ctx context.Context) *kgo.Client {
 	if priority.Of(ctx) != priority.Protected {
 		return c.ordinary

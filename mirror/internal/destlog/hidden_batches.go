@@ -13,9 +13,9 @@ import (
 // cleaner keeps the latest record of a key even if that record is hidden, and clients then lose the key (H1). The methods in this file find
 // the hidden batches that could displace a visible record.
 
-// FindAbandonedWrites adds to r the hidden batches whose records have not been written again as visible records (H1). Such batches come
-// from writes with an unknown outcome. They lie between the last visible batch of a finished mirrored range of the log and the start of the
-// next range, so only these gaps are read. Everything below the broker's offset from is skipped.
+// FindAbandonedWrites finds hidden batches whose records have not been written again as visible records, and adds them to r (H1). Such
+// batches come from writes with an unknown outcome, after which the mirror begins a new range of the log. So only the gaps between the
+// ranges are read, each from the last visible batch of a mirrored range on. The parameter from is the lowest broker's offset to read.
 func (d *Reader) FindAbandonedWrites(
 	ctx context.Context,
 	c conns.Broker,
@@ -49,11 +49,11 @@ func (d *Reader) FindAbandonedWrites(
 }
 
 // CheckReplacement checks a replacement: a second copy of a compacted partition's records, which is appended to replace the records that
-// clients currently see. own is the first range of the log that was written for the replacement.
+// clients currently see. The parameter own is the first range of the log that was written for the replacement.
 //
-// clean is false if the log has a hidden batch, and the replacement will not write that batch's records again after it (H1). shared is true
-// if such batches affect only the records from own on. The records before own, which the replacement shares with the current log, can then
-// be kept.
+// A hidden batch is harmful unless the replacement writes the same records again after it, because the log cleaner keeps the later record
+// of a key (H1). clean reports that no batch is harmful. shared reports that no harmful batch affects the records below own.VStart. The
+// replacement can then go on sharing these records with the current log.
 func (d *Reader) CheckReplacement(
 	ctx context.Context,
 	c conns.Broker,
@@ -69,12 +69,13 @@ func (d *Reader) CheckReplacement(
 		if err := SetVirtualCount(raw, &x); err != nil {
 			return err
 		}
-		// The replacement doesn't repeat a batch that lies above the end that clients currently see. Such a batch is a delayed write of
-		// records that the mirror was copying when the failover began.
+		// same means that the batch only duplicates records that clients see now, which the replacement will contain too. It is false for a
+		// batch that reaches beyond those records, such as a delayed write that landed after mirroring had ended.
 		same := x.Stamped && b.Log.Chain.At(x.V) == x.Epoch && x.V+max(x.Count, x.VCount, 1) <= b.Shadow.Target
 		switch _, v := w.Next(x); {
 		case v == epoch.Live || v == epoch.Hidden || x.Control:
-			// Neither a visible batch, nor Lockstep's own padding, nor a transaction marker can displace a visible record.
+			// The log cleaner can't drop a visible record in favour of this batch. The batch is visible itself, or is a transaction marker,
+			// or holds only Lockstep's own filler records.
 		case x.P < own.PStart:
 			// The batch lies before the replacement in the broker's log, so the log cleaner keeps the replacement's records.
 		case same && x.V >= w.V():

@@ -41,7 +41,8 @@ func (d *Reader) BrokerEpochs(ctx context.Context, c conns.Broker, dst conns.Lea
 }
 
 // NativeEpochs returns the broker's leader epoch history for s, the range of the log that clients have been writing since the failover. The
-// history starts at the batch before s, or at the end of that batch's epoch if that offset is lower.
+// history normally starts at the last batch before s. If the broker has lost records from before the failover, the history starts where
+// that loss begins.
 func (d *Reader) NativeEpochs(ctx context.Context, c conns.Broker, s *epoch.Span, dst conns.Leader, ph Ends) (epoch.Chain, error) {
 	from := max(s.PStart-1, 0)
 	e, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, s.PEpoch)
@@ -64,8 +65,9 @@ func (d *Reader) NativeEpochs(ctx context.Context, c conns.Broker, s *epoch.Span
 	return d.BrokerEpochs(ctx, c, dst, from, ph)
 }
 
-// ReadFailoverEnd carries out the failover's step [epoch.StopLook]. It returns the leader's log end offset, at which clients' writes will
-// begin, and the leader epoch of the last batch that the failover has read.
+// ReadFailoverEnd queries how the destination's log ends at a failover, for the step [epoch.StopLook]. It returns the leader's log end
+// offset, at which clients' writes will begin. It also returns the leader epoch of the batch before read.PEnd, where an earlier step found
+// the log to end.
 func (d *Reader) ReadFailoverEnd(
 	ctx context.Context,
 	c conns.Broker,
@@ -76,7 +78,9 @@ func (d *Reader) ReadFailoverEnd(
 ) (*epoch.StopOpened, error) {
 	o := &epoch.StopOpened{PEpoch: dst.Epoch, Last: -1}
 	if i := l.SpanAtP(read.PEnd - 1); i >= 0 && l.Spans[i].Kind == epoch.Mirrored && read.Recovered.LivePEnd == read.PEnd {
-		o.Last = l.Spans[i].PEpoch // The last batch is visible, so its leader epoch is stored in the offset mapping.
+		// All visible batches of a mirrored range have the leader epoch that the ledger stores for the range. The last batch is visible, so
+		// it need not be fetched.
+		o.Last = l.Spans[i].PEpoch
 	} else {
 		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition),
 			max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {

@@ -9,8 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// VirtualAt takes the broker's offset at, and finds the first visible record at or after it. It returns the offset that clients see for
-// that record. If at lies within a batch whose records the mirror has renumbered, the result is the batch's base offset.
+// VirtualAt translates a broker's offset into an offset that clients see. The result is the offset of the first visible record at or after
+// the given offset. In some batches, the mirror has renumbered the records to close gaps between their offsets. Within such a batch, the
+// result is the batch's base offset.
 func (d *Reader) VirtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, at int64) (int64, error) {
 	i := l.SpanAtP(at)
 	if i < 0 {
@@ -71,11 +72,11 @@ func (d *Reader) PhysicalAt(ctx context.Context, c conns.Broker, l *epoch.Log, d
 	}
 }
 
-// findVisible searches for the first visible record at or after v, an offset that clients see. It reads the broker's offsets [lo, hi) of
-// the log's mirrored range i.
+// findVisible searches for the first visible record at or after v, an offset that clients see. It reads the broker's offsets [lo, hi),
+// which must lie in the mirrored part of the log that l.Spans[i] describes.
 //
-// at is the broker's offset of the record, or -1. end is the end of the last visible batch before the record. If the search has read no
-// such batch, end is the offset at which the reading began.
+// Both results are broker's offsets. The first is the record's offset, or -1. The second is the end of the last visible batch before the
+// record. If the search has read no such batch, it is the offset at which the reading began.
 func (d *Reader) findVisible(
 	ctx context.Context,
 	c conns.Broker,

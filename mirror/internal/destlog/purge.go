@@ -15,9 +15,11 @@ import (
 // retention.
 const DivergedRetention = 7 * 24 * time.Hour
 
-// PurgeEnd returns a broker's offset below which no record is visible, so that the log may be deleted up to it. The last visible batch is
-// always kept, because the next instance that mirrors the partition needs it to find the log's end. final is false if more can be deleted
-// later, even if the log start offset doesn't change.
+// PurgeEnd returns the offset up to which the broker may delete the log, because no record below that offset is visible. The last visible
+// batch is always kept, because the next instance that mirrors the partition needs it to find the log's end.
+//
+// final reports that the result won't rise until the log start offset that clients see rises. If final is false, a later call may allow
+// more to be deleted.
 func (d *Reader) PurgeEnd(
 	ctx context.Context,
 	c conns.Broker,

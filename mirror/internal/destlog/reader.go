@@ -65,12 +65,13 @@ func CheckReachable(rec *ledger.PartitionState, dst conns.Leader) error {
 // range that a [Reader] reads.
 type Ends struct {
 	Start, End int64 // End is the high watermark
-	// Batches from Bound on come from writes with an unknown outcome, or can't belong to the newest mirrored range of the log.
+	// Bound limits the search for the last visible batch. Batches at or above Bound don't count, because they come from writes with an
+	// unknown outcome, or were appended after the leader epoch had changed.
 	Bound int64
 }
 
-// NativeEnds returns the broker's log start offset and high watermark. Unlike [Reader.ReadEnds], it doesn't take the mirror's own writes
-// into account.
+// NativeEnds returns the broker's log start offset and high watermark. Unlike [Reader.ReadEnds], it doesn't wait for the high watermark to
+// cover the mirror's acknowledged writes, and always sets Bound to the high watermark.
 func (d *Reader) NativeEnds(ctx context.Context, c conns.Broker, dst conns.Leader) (ph Ends, err error) {
 	ph.Start, err = conns.ListOffset(ctx, c, d.Topic, d.Partition, dst.Epoch, conns.Earliest)
 	if err != nil {
@@ -81,9 +82,11 @@ func (d *Reader) NativeEnds(ctx context.Context, c conns.Broker, dst conns.Leade
 	return ph, err
 }
 
-// ReadEnds requests the log's start and end from the destination's leader. It also requests the end of the leader epoch under which the
-// newest range of the log began. Mirrored batches that were appended under a later epoch are hidden. So above that epoch's end, the caller
-// must not trust the offsets that it remembers (F4a).
+// ReadEnds requests the log's start and end from the destination's leader.
+//
+// The ledger stores the destination's leader epoch under which the mirror is writing. Batches that were appended under a later epoch are
+// hidden, because the election may have lost earlier batches (F4a). So if the epoch has changed, ReadEnds lowers ph.Bound to the end of the
+// stored epoch. Above ph.Bound, the caller must not trust the offsets that it remembers.
 //
 // ReadEnds borrows a connection to the destination, so the caller must not hold one ([conns.Pool.With]).
 func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m WriteHistory, cp *ledger.Checkpoint) (ph Ends, err error) {
@@ -133,9 +136,12 @@ func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m
 	return ph, err
 }
 
-// AwaitReplicas waits briefly for the high watermark to reach the leader's log end offset, and fails if it doesn't. A batch between the two
-// offsets can't be fetched, so the mirror would write that batch again (H25). The wait costs no time, because a new write would have to
-// wait for that batch too. The caller must not hold a connection.
+// AwaitReplicas waits briefly for the high watermark to reach the leader's log end offset, and fails if it doesn't. The mirror reads the
+// log back to learn which of its writes have landed. It can't fetch a batch above the high watermark, and would write that batch a second
+// time (H25).
+//
+// Mirroring is no slower for the wait, because the next write would have to wait for the same followers. The caller must not hold a
+// connection.
 func (d *Reader) AwaitReplicas(ctx context.Context, dst conns.Leader) error {
 	end, unknown := d.Offsets.ListOffset(ctx, dst.Addr, d.Topic, d.Partition, dst.Epoch, logread.LogEnd)
 	for try := 0; unknown == nil; try++ {
@@ -152,7 +158,8 @@ func (d *Reader) AwaitReplicas(ctx context.Context, dst conns.Leader) error {
 	return nil
 }
 
-// SetVirtualCount sets b.VCount, the number of source offsets that the batch covers, for a batch whose records the mirror has renumbered.
+// SetVirtualCount sets b.VCount, the number of source offsets that the batch covers. The header lacks that number if the mirror has
+// renumbered the records to close gaps between their offsets. The number is then computed from the records.
 func SetVirtualCount(raw protocol.Batch, b *epoch.Batch) error {
 	if !b.Stamped || b.VCount != 0 {
 		return nil

@@ -18,8 +18,9 @@ type Tail struct {
 	// VEnd is the source offset after the last visible batch. Without such a batch, it is the source offset at which the newest range of
 	// the log begins.
 	VEnd int64
-	// ChainEnd is the source offset from which the hole before the next batch is measured, if that batch continues the same range of the
-	// log.
+	// ChainEnd is the source offset at which the last visible batch ends according to its header. It is below VEnd if the mirror has closed
+	// gaps between that batch's records. The next batch's header states its distance from ChainEnd, so that readers can detect a lost
+	// batch.
 	ChainEnd int64
 	P        int64 // the broker's offset after the last visible batch
 	Position int64 // first source offset not yet mirrored
@@ -27,8 +28,10 @@ type Tail struct {
 	Open     bool  // whether a source transaction is open at VEnd
 	OpenAt   bool  // whether a source transaction is open at Position
 	Gen      int16 // the number (generation) of the mirrored range that contains the last visible batch, or -1
-	Under    int16 // the number (generation) of the newest range of the log
-	At       int64 // when the write was confirmed, in Unix ms
+	// Under is the generation that the mirror was putting into its batch headers when it reached Position. It differs from Gen if no batch
+	// of that generation is visible yet.
+	Under int16
+	At    int64 // when the write was confirmed, in Unix ms
 }
 
 // WriteHistory is what the instance that mirrors a partition remembers about its own writes to the destination, beyond what the ledger
@@ -73,8 +76,9 @@ func (d *Reader) Reread(
 	in := epoch.RecoverInput{
 		PStart: ph.Start, PEnd: ph.End, LeaderEpoch: dst.Epoch,
 		Unsure: ph.Bound < ph.End || m.Unsure >= 0, UnsureBase: ph.Bound,
-		// If another instance has mirrored the partition before, its last write may still land. A clean handover rules that out, but gets
-		// no special case, because taking a partition over costs one ledger write anyway.
+		// If another instance has mirrored the partition before, its last write may still land. MayLand then leads to a ledger write that
+		// hides such a batch. A clean handover leaves no write in flight, but gets no special case, because taking a partition over needs a
+		// ledger write anyway.
 		MayLand: !m.Known, Checkpoint: anchor,
 	}
 	if d.Compacted {
@@ -83,12 +87,14 @@ func (d *Reader) Reread(
 	return d.readTail(ctx, c, l, dst, in)
 }
 
-// findAnchor returns the newest known end of a visible batch below ph.Bound, or nil. [Reader.Reread] reads forward from that point, and
-// checks that no batch is missing.
+// findAnchor returns the point from which [Reader.Reread] reads the log forward, or nil. The point is the end of a visible batch, and lies
+// as close below ph.Bound as possible.
 //
 // findAnchor prefers a write that was acknowledged to this instance, and then the position that is stored in the ledger (cp). If it has
-// neither, it searches backwards from the log's end. On a compacted topic, that search starts before the newest mirrored range of the log,
-// because the range's batches may never have been inspected (H1).
+// neither, it searches backwards from the log's end.
+//
+// On a compacted topic, the latest mirrored batches may never have been checked for hidden batches among them (H1). The search then starts
+// before the last entry of l.Spans, so that Reread reads all these batches.
 func (d *Reader) findAnchor(
 	ctx context.Context,
 	c conns.Broker,
@@ -103,7 +109,8 @@ func (d *Reader) findAnchor(
 	}
 	fits := func(at int64) bool { return at <= ph.Bound && at > ph.Start }
 	if m.Known {
-		// Even if retention has removed the last batch, this instance's memory of its last write still shows where the log ends.
+		// The end of the last acknowledged write is usable even if retention has removed that batch (t.P <= ph.Start). It still shows how
+		// far the source was copied.
 		if t := m.Tail; t.Gen >= 0 && (fits(t.P) || t.P <= ph.Start) {
 			return &epoch.Checkpoint{
 				Gen:       t.Gen,
@@ -142,9 +149,9 @@ func (d *Reader) findAnchor(
 			Under:     cp.Under,
 		}, nil
 	}
-	// Neither this instance's memory nor the ledger says where the log ends. So the newest mirrored range of the log may contain hidden
-	// batches that have never been inspected. The log cleaner could keep these in place of visible records (H1). The search starts before
-	// that range, so that the recovery reads all of it.
+	// If neither this instance nor the ledger has a mirroring position, nothing shows that the batches of the last range in l.Spans were
+	// ever checked. Some may be hidden, and the log cleaner could keep these in place of visible records (H1). So the search starts before
+	// that range, and Reread then reads all of it.
 	uninspected := d.Compacted && !m.Known && cp == nil
 	if o := l.Open(); uninspected && o != nil && o.Kind == epoch.Mirrored {
 		ph.Bound = min(ph.Bound, o.PStart)
@@ -199,9 +206,9 @@ func (d *Reader) readTail(
 	return RereadResult{Recovered: got, Anchor: in.Checkpoint, LastTS: ts, Foreign: max(got.Count[epoch.Foreign]-markers, 0)}, nil
 }
 
-// searchBackwards reads ever longer ranges before ph.Bound, until it finds a batch that is visible according to its header. A backward
-// search can't check whether earlier batches are missing. The recovery, which reads forward from the result, checks the batches that
-// follow.
+// searchBackwards returns the end of the last batch below the offset ph.Bound that appears to be visible, or nil. It reads backwards in
+// growing steps. It judges each batch by its header alone, and so can't notice that an earlier batch is missing. Only reading forward, as
+// readTail does from the result on, can notice that.
 func (d *Reader) searchBackwards(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends) (*epoch.Checkpoint, error) {
 	var found *epoch.Checkpoint
 	hi := ph.Bound
@@ -212,7 +219,8 @@ func (d *Reader) searchBackwards(ctx context.Context, c conns.Broker, l *epoch.L
 			b := logread.Header(raw)
 			first = min(first, b.P)
 			if pl, v := l.Classify(b); v == epoch.Live && b.Stamped {
-				// readTail trusts the end offset in this result, so the true end of a renumbered batch must be computed from its records.
+				// The end offset in the result must be exact, because it is not checked again. If the mirror has closed gaps between the
+				// batch's records, the header doesn't give that offset (VCount is 0). It is then computed from the records.
 				found = &epoch.Checkpoint{
 					Gen:       b.Gen,
 					V:         pl.VEnd,
@@ -241,8 +249,8 @@ func (d *Reader) searchBackwards(ctx context.Context, c conns.Broker, l *epoch.L
 	return found, nil
 }
 
-// TailBeforeOpenSpan returns the position after the last visible batch, according to the offset mapping n. The newest range (span) of n
-// must still be empty.
+// TailBeforeOpenSpan returns where the last visible batch ends, in both the source's and the broker's offsets. n is the partition's offset
+// mapping. No batch may have been written yet to the last range in n.Spans.
 func (d *Reader) TailBeforeOpenSpan(ctx context.Context, c conns.Broker, n *epoch.Log, dst conns.Leader, ph Ends) (Tail, error) {
 	o := n.Open()
 	t := Tail{VEnd: o.VStart, ChainEnd: o.VStart, P: min(o.PStart, ph.End), Gen: -1}
@@ -253,8 +261,9 @@ func (d *Reader) TailBeforeOpenSpan(ctx context.Context, c conns.Broker, n *epoc
 	return t, err
 }
 
-// VisibleTail returns the end of the log that clients see, for a compacted partition whose records are being appended a second time
-// (rec.Shadow).
+// VisibleTail returns where a compacted partition ends for clients while the partition is being rebuilt. In a rebuild, the mirror appends a
+// second copy of the records to the log (rec.Shadow), so that compaction can't keep hidden records in their place. Clients don't see that
+// copy until it is complete.
 func (d *Reader) VisibleTail(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader) (ledger.Tail, error) {
 	l := &rec.Log
 	o := l.Open()
@@ -285,9 +294,11 @@ func (d *Reader) VisibleTail(ctx context.Context, rec *ledger.PartitionState, ds
 	return t, err
 }
 
-// AddSkippedOffsets advances got past the source offsets that this instance has skipped without writing a batch, such as those of
-// transaction markers. Consumers have already been moved that far. If the instance remembers no writes, the offsets come from cp, the
-// mirroring position that is stored in the ledger. cp may be nil, and rec is then not needed.
+// AddSkippedOffsets raises got.Position, the source offset from which mirroring resumes. The log doesn't show offsets that the mirror has
+// skipped without writing a batch, such as those of transaction markers. But consumers' positions may already lie beyond these offsets.
+//
+// If m.Known is set, the skipped offsets come from m. Otherwise they come from cp, the mirroring position that is stored in the ledger. rec
+// is the partition's state in the ledger, and is needed only if cp is not nil.
 func (m WriteHistory) AddSkippedOffsets(l *epoch.Log, ph Ends, rec *ledger.PartitionState, cp *ledger.Checkpoint, got *epoch.Recovered) {
 	t := m.Tail
 	switch {
@@ -296,9 +307,9 @@ func (m WriteHistory) AddSkippedOffsets(l *epoch.Log, ph Ends, rec *ledger.Parti
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})
 	case cp == nil:
 	case endsAtCheckpoint(got, cp) && got.Position < cp.Position && cp.Stands(rec):
-		// The log ends with the same record as when cp was stored in the ledger. (The last batch may have been written again after a leader
-		// election, H31.) cp has skipped further source offsets. These offsets still hold no record, because the log has not been truncated
-		// since then.
+		// The position in cp lies beyond the last record, because the mirror had skipped source offsets without records. That position is
+		// still right: the log ends with the same record as when cp was stored, and has not been truncated since. This holds even if the
+		// last batch was written again after a leader election (H31).
 		got.Position = cp.Position
 		got.Open = cp.Open
 		got.LastEpoch = cp.LastEpoch

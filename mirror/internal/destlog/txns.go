@@ -75,9 +75,11 @@ func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Lea
 // MaxMarkers is the largest number of offsets that are read to check whether a range holds only transaction markers.
 const MaxMarkers = 10_000
 
-// OnlyMarkers reports whether the newest range of the log holds only transaction markers from v to end. v is an offset that clients see,
-// and end is a broker's offset. Such markers arise when the transactions that a failover left out are aborted. If a truncation hides only
-// markers, a compacted topic need not be copied again.
+// OnlyMarkers reports whether the log holds only transaction markers from v to end. v is an offset that clients see, and end is a broker's
+// offset. Both must lie in open, the range of the log that clients were writing.
+//
+// Such markers arise on a former source, when the transactions that were open at the failover are aborted. A truncation normally forces a
+// compacted topic to be copied again, but not if it hides only markers.
 func (d *Reader) OnlyMarkers(ctx context.Context, c conns.Broker, dst conns.Leader, open *epoch.Span, v, end int64) (bool, error) {
 	if open == nil || open.Kind != epoch.Native || v < open.VStart {
 		return false, nil
@@ -100,5 +102,6 @@ func (d *Reader) OnlyMarkers(ctx context.Context, c conns.Broker, dst conns.Lead
 	if errors.Is(err, errRecord) || errors.Is(err, kerr.OffsetOutOfRange) {
 		return false, nil
 	}
-	return markers == end-from, err // A gap in the offsets may be a record that the log cleaner has removed.
+	// Every offset must hold a marker, because a gap may be a record that the log cleaner has removed.
+	return markers == end-from, err
 }

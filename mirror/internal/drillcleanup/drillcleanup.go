@@ -123,8 +123,9 @@ func (s *Sweeper) scan(ctx context.Context, notes []*ledger.Note) {
 	s.Mirrors.Warn(warnings)
 }
 
-// endAbandoned ends a drill whose command has died. The command counts as dead if it has not updated the drill's ledger entry. endAbandoned
-// looks the entry up again, because a slow cleanup of another drill may have made the caller's copy outdated.
+// endAbandoned ends a drill whose `lockstep drill` process has died. A live process keeps updating the drill's ledger entry, and the caller
+// has seen no update for d.HeartbeatTimeout. endAbandoned first looks the entry up again, because it may have been updated while the caller
+// was cleaning up another drill.
 func (s *Sweeper) endAbandoned(ctx context.Context, now ledger.SyncedView, d *ledger.Drill, w *drillProgress) error {
 	if ledger.DrillNote.Find(now, d.ID) != w.note {
 		return nil
@@ -145,8 +146,10 @@ func (s *Sweeper) endAbandoned(ctx context.Context, now ledger.SyncedView, d *le
 }
 
 // cleanUp takes the next step in removing an ended drill. The states of the drill's partitions are deleted from the ledger first, because a
-// mirrored partition whose topic disappears becomes FAILED. end is the result of the last removal as stored in the ledger, or zero before
-// the first removal.
+// mirrored partition whose topic disappears becomes FAILED. Then the topics are deleted. They are deleted a second time after s.Grace, in
+// case a delayed request has created them again.
+//
+// The parameter end is the outcome of deleting the topics, as stored in the ledger. It is zero before the first attempt.
 func (s *Sweeper) cleanUp(ctx context.Context, d *ledger.Drill, end ledger.DrillEnd, w *drillProgress) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*requestTimeout)
 	defer cancel()
@@ -159,7 +162,9 @@ func (s *Sweeper) cleanUp(ctx context.Context, d *ledger.Drill, end ledger.Drill
 		return nil // Only the instance that owns this ledger partition deletes the topics.
 	}
 	if end != (ledger.DrillEnd{}) && time.Now().Before(w.nextRemoval) {
-		return nil // A removal has already succeeded or failed, and the next one is not due yet.
+		// The next attempt to delete the topics is not due yet. It is either a retry, or the repetition that follows a success in case a
+		// delayed request has created a topic again.
+		return nil
 	}
 
 	read, err := s.View.Sync(ctx, time.Now())
@@ -182,7 +187,9 @@ func (s *Sweeper) cleanUp(ctx context.Context, d *ledger.Drill, end ledger.Drill
 	w.nextRemoval = time.Now().Add(s.Grace)
 	w.removed = err == nil
 	if end.Removed {
-		return nil // If the second removal fails, there is most likely nothing left to remove, so a retry is not urgent.
+		// The topics were deleted successfully before, and this attempt was only a precaution. So even if it has failed, most likely
+		// nothing is left, and a retry is not urgent.
+		return nil
 	}
 	if err != nil {
 		w.nextRemoval = time.Now().Add(retryEvery)

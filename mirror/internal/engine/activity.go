@@ -31,7 +31,8 @@ func (p *Partition) isPending() bool {
 	case p.rebuilding():
 		return true
 	case p.pendingCommand() != nil && !p.hasPreparedFailover():
-		// A switch stores a failover command for every partition in advance, and wakes the partitions itself.
+		// A command is waiting to be applied, so the partition must be polled. The exception is a failover command that a switch has stored
+		// in advance, because the switch wakes the partition itself.
 		return true
 	case is[running](p.state):
 		return false
@@ -54,8 +55,8 @@ func (p *Partition) markChangedAfter(d time.Duration) {
 // Active returns the partitions that have something to do, in no order.
 func (e *Engine) Active() []*Partition { return e.active.Active(nil) }
 
-// Changed returns the partitions that are active or have changed since the cursor c, and advances c. lost reports that a partition was
-// removed meanwhile.
+// Changed returns the partitions that have work now, or have changed since the cursor c. It then advances c. lost reports that a partition
+// was removed meanwhile.
 func (e *Engine) Changed(c *active.Cursor) (parts []*Partition, lost bool) { return e.active.Since(c) }
 
 // Working returns how many partitions have a goroutine now.
@@ -72,11 +73,11 @@ func (e *Engine) wakeOverdue() {
 	e.workers.ActivateUnconfirmed(time.Now().Add(-e.Tuning.FetchWaitMax - responseGrace))
 }
 
-// InactiveFetchTimes returns two times that describe the fetches of the inactive partitions. The copies of all these partitions were caught
-// up at the time safe, which is the earliest time at which any of them sent its last Fetch request. heard is when the newest response
-// arrived.
+// InactiveFetchTimes summarises the fetches of all partitions that are mirroring but have nothing to copy. These are the mirroring
+// partitions that the next call of [Engine.Changed] leaves out.
 //
-// Both times apply to each running partition that a later call of [Engine.Changed] doesn't return.
+// The first result is the oldest send time among these partitions' last Fetch requests. All of their copies were caught up at that time.
+// The second result is when the newest Fetch response arrived.
 func (e *Engine) InactiveFetchTimes() (safe, heard time.Time) {
 	e.wakeOverdue()
 	return e.workers.IdleConfirmedAt()
@@ -103,9 +104,11 @@ func (e *Engine) Audit() (found []MissedWakeUp) {
 	return found
 }
 
-// WakeIfStillInactive wakes the partition and returns true. If the partition has been active since the audit, it only returns false.
+// WakeIfStillInactive wakes the partition if it has stayed inactive since [Engine.Audit] found that it has work. It reports whether it has
+// woken the partition.
 func (m MissedWakeUp) WakeIfStillInactive() bool {
-	// Code that changes a partition marks it as changed before releasing the lock. Taking each lock in turn waits for such code.
+	// Another goroutine may have given the partition work, and be about to mark it as changed. That goroutine holds the engine's, the
+	// partition's or the pipeline's lock until it has done so. Taking all three locks first thus avoids a false alarm.
 	m.eng.mu.Lock()
 	defer m.eng.mu.Unlock()
 	m.mu.Lock()
@@ -126,8 +129,8 @@ type auditSnapshot struct {
 	bounds uint64 // a hash of the result of GroupBounds
 }
 
-// audit describes the work that an inactive partition has, or returns "" if there is none. Such work shows that a wake-up was missed. since
-// is the moment at which the partition became inactive.
+// audit looks for overlooked work in a partition that is marked as having none. It returns a description of the work, or "". Any work means
+// that some code has failed to wake the partition. since identifies the moment at which the partition was marked.
 func (p *Partition) audit(since active.Cursor) string {
 	if what := p.pipe.Audit(); what != "" {
 		return what
@@ -158,8 +161,8 @@ func (p *Partition) audit(since active.Cursor) string {
 	case was.since == since && was != p.lastAudit:
 		return "its bounds for groups have changed"
 	case p.dueJob() != nil && !p.takeoverDue(), p.isPending():
-		// The need to announce a takeover in the zero-loss journal never wakes a partition, so it is not a missed wake-up. FollowJournal
-		// polls for that need.
+		// The partition has work that should have woken it. One job is exempt: telling the fronts, for zero_loss, that this instance now
+		// mirrors the partition. That job never causes a wake-up, because FollowJournal polls for it.
 		return fmt.Sprintf("it has a job as %T", p.state)
 	case src.Known && src != p.src && !src.OlderThan(p.src), dst.Known && dst != p.dst && !dst.OlderThan(p.dst):
 		return "it has another leader"

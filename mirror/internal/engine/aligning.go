@@ -21,16 +21,17 @@ import (
 // decides the steps.
 type aligning struct {
 	afterTruncation
-	since       time.Time
-	al          *epoch.Alignment
-	prefetched  *prefetchedOffsets // offsets that readSourceState fetched in the previous step, or nil
-	brokerStart int64              // the broker's log start offset when al.Local was read
+	since time.Time
+	al    *epoch.Alignment
+	// prefetched holds the source's start and end offsets, if the previous step has requested them for the truncation. Otherwise it is nil.
+	prefetched  *prefetchedOffsets
+	brokerStart int64 // the broker's log start offset when al.Local was read
 }
 
 func (p *aligning) next() job { return p.step }
 
-// step performs one step of LOG_ALIGNMENT. Every decision is stored in the ledger. If another instance takes the partition over, that
-// instance can look everything else up again.
+// step performs one step of LOG_ALIGNMENT. Every decision is stored in the ledger. So if another instance takes the partition over, it
+// needs only the ledger and the two clusters' logs to continue.
 func (p *aligning) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
@@ -120,8 +121,10 @@ func (p *aligning) step(ctx context.Context) error {
 type prefetchedOffsets struct {
 	from  conns.Leader
 	start int64
-	end   int64 // end is the source's end offset. It is 0 unless the leader epoch is 0 and the request has succeeded.
-	err   error
+	// end is the source's end offset, or 0 if it is unknown. It is requested only while the source's leader epoch is 0. All records then
+	// have epoch 0, which can be stored in the ledger in advance if there are any records.
+	end int64
+	err error
 }
 
 var errNotPrefetched = errors.New("the source's leader was not asked")
@@ -137,8 +140,8 @@ func (s *prefetchedOffsets) startFrom(src conns.Leader) (int64, error) {
 // readSourceState reads the partition's state from the source's ledger. In parallel, it requests the source's log start offset, because the
 // next step usually truncates the log and needs that offset.
 //
-// The offset is kept only if the source's ledger has no entry for the partition. Otherwise a Lockstep instance at the source could have
-// replaced the log between the two reads (H7).
+// If the source's ledger has an entry for the partition, the offset is discarded. An entry means that Lockstep manages the source's log
+// too, and may have replaced that log between the two reads (H7).
 func (p *aligning) readSourceState(ctx context.Context, al *epoch.Alignment, src conns.Leader) {
 	prefetched := &prefetchedOffsets{from: src, err: errNotPrefetched}
 	var requests sync.WaitGroup
@@ -165,10 +168,10 @@ func (p *aligning) readSourceState(ctx context.Context, al *epoch.Alignment, src
 	p.mu.Unlock()
 }
 
-// measureDowntime stores in al for how long this log has not been mirrored from the source, because the log may have missed tombstones
-// meanwhile (M26). It measures from two moments:
-//   - when this copy was last caught up, according to its checkpoint in the ledger
-//   - when the source ended its own mirroring from this cluster
+// measureDowntime measures how long mirroring was interrupted, because the destination may have missed tombstones meanwhile (M26). It sets
+// two durations:
+//   - al.Away is the time since the copy was last caught up, according to the ledger.
+//   - al.AwaySource is the time since the source ceased to mirror from this cluster.
 func (p *aligning) measureDowntime(al *epoch.Alignment, rec *ledger.PartitionState) {
 	if cp := p.usableCheckpoint(rec); cp != nil && !cp.CaughtUp.IsZero() {
 		al.Away = max(time.Since(cp.CaughtUp).Milliseconds(), 0)
@@ -326,13 +329,14 @@ func (p *aligning) truncateLog(
 		return fault.New(fault.Ledger, "%w", err)
 	}
 
-	// After a failover, the source is a copy of this log, and that copy may have skipped old records. begun is the offset at which the copy
-	// began. If the source's log still starts at begun, the source has deleted nothing. The local log start must then stay, so that the
-	// older records remain visible. The log start also stays if begun is unknown (-1).
+	// Normally, the destination's log start follows the source's. But in a failback, the source was once mirrored from this cluster, and
+	// that mirror may have skipped old records. begun is the first offset that it copied. If the source's log starts at begun, the source
+	// has deleted nothing, so the destination keeps its older records visible. It also keeps them if begun is unknown (-1).
 	begun := p.sourceCopyStart()
 	followsStart := begun >= 0 && start != begun
 	if !anew && followsStart {
-		// If moving the log start would hide too much, the start stays for now. The partition checks again when it is copying.
+		// If the source has emptied many topics at once, or the check for that fails, the log start stays unchanged for now. The check is
+		// repeated in the state MIRRORING.
 		if p.checkStartMove(ctx, b.Log, min(al.Local.VEnd, b.Log.Open().VStart), start) == nil {
 			b.Log = b.Log.AdvanceStart(min(start, b.Log.Open().VStart))
 		}
@@ -342,7 +346,8 @@ func (p *aligning) truncateLog(
 	// If the log has only ever had a fill's empty records, the truncation hides nothing from any reader. The partition then need not wait
 	// for the other instances.
 	b.State = epoch.StateLogAlignment
-	// untouched says that the log has never had a record for clients, and needs no rebuild.
+	// untouched says that the log is new: it contains at most a fill's empty records. A new log can go to MIRRORING at once, unless the
+	// step asks to copy a compacted log again (Shadow).
 	untouched := al.Book.Log.Open() == nil && !step.Shadow
 	if untouched {
 		b.State = epoch.StateMirroring
@@ -412,7 +417,9 @@ func (p *aligning) truncateLog(
 	err = p.put(ctx, func(r *ledger.PartitionState) {
 		epochstate.SetBook(r, b)
 		r.TopicID = dst.ID
-		// Plain marks a log that may have unchecked hidden records. The alignment has done that check for a compacted topic.
+		// Plain says that nobody has checked whether hidden records follow visible ones, which is harmful under compaction. If the
+		// alignment has decided to copy the log again (Shadow), the flag stays as it is. Otherwise it is cleared, because the alignment has
+		// made the check for a compacted topic.
 		r.Plain = r.Plain && step.Shadow
 		r.SourceCluster = al.Cluster
 		r.SourceTopicID = src.ID
@@ -431,7 +438,8 @@ func (p *aligning) truncateLog(
 		return err
 	}
 	if step.Live && truncation.End > truncation.Same {
-		// The source also has the records below the offset Same. They will be mirrored again, and need no warning.
+		// The truncation has hidden diverged records, so warn the operator. Only records from the offset truncation.Same on count. Both
+		// clusters have the records below it, which will be mirrored again.
 		p.slog.Warn("records here that the source does not have are hidden: lockstep diverged lists and exports them",
 			"from", truncation.From, "end", truncation.End)
 	}
@@ -463,11 +471,11 @@ func (p *aligning) truncateLog(
 // txnMaySpanTruncation reports whether a transaction may be open at the offset at which step truncates the log.
 func txnMaySpanTruncation(step epoch.AlignStep) bool {
 	if step.Same > step.T && len(step.Pair.LeftOut()) > 0 {
-		// The logs agree up to the offset Same. The log is truncated at the lower offset T, to remove a transaction that the failover left
-		// out (R7). T may lie in the middle of another transaction.
+		// Both clusters' logs agree up to the offset Same. But the failover didn't copy a transaction that was still open, so the log is
+		// truncated lower, at T, to remove that transaction (R7). T may lie in the middle of another transaction.
 		return true
 	}
-	// step.Pair says where a copy ended at its failover. If that copy is this log (HeldByUs), the log may have kept only a part of a
-	// transaction.
+	// Part says that an earlier failover may have ended mirroring in the middle of a transaction. That matters only if this cluster is the
+	// one that was failed over (HeldByUs).
 	return step.Pair.Part() && step.Holder == epoch.HeldByUs
 }

@@ -11,8 +11,8 @@ import (
 // ConfigSyncer is the interface to the task that copies topic configs from the source to the destination. Partitions use it to request a
 // sync, and to wait until their topic has the configs that mirroring needs.
 type ConfigSyncer interface {
-	// Unfit returns descriptions of what a topic is still waiting for. The list is empty if a sync after the time since has given the topic
-	// the configs for mirroring.
+	// Unfit lists what a topic must still wait for before it can be mirrored. The list is empty once a sync has set the configs that
+	// mirroring needs. Only a sync after the given time counts.
 	Unfit(topic string, since time.Time) []string
 	// SyncSoon requests a sync of the configs. It must not block.
 	SyncSoon()
@@ -20,8 +20,8 @@ type ConfigSyncer interface {
 	ShowsOtherID(topic string, source ledger.ID) bool
 }
 
-// awaitConfigs reports whether the topic has the configs that mirroring needs, and pauses briefly if it doesn't. Only a log that clients
-// could write to is checked, because its topic had different configs during that time.
+// awaitConfigs reports whether the topic has the configs that mirroring needs, and pauses briefly if it doesn't. It checks only if the
+// topic has been open for clients' writes, as after a failover. Such a topic has had different configs.
 func (p *aligning) awaitConfigs(ctx context.Context, open *epoch.Span) bool {
 	if p.eng.Configs == nil || open == nil || open.Kind != epoch.Native {
 		return true

@@ -10,9 +10,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
-// A failover leaves out the transactions that were still open on the source. At the failback, the former source checks how these
-// transactions ended (R7). An aborted transaction makes no difference. A committed transaction is missing on the other cluster, so the log
-// is truncated at that transaction's first record.
+// A failover doesn't copy the transactions that are still open on the source. At the failback, the former source checks how these
+// transactions have ended in its own log (R7). An aborted transaction makes no difference. A committed transaction exists only on the
+// former source, so its records are diverged records. The failback hides them by truncating the former source's log at the transaction's
+// first record.
 
 // nativePhysicalOffset translates v, an offset as clients see it, to the broker's offset. It returns -1 unless v lies in a range of the log
 // that clients have written.
@@ -24,7 +25,8 @@ func nativePhysicalOffset(l *epoch.Log, v int64) int64 {
 	return l.Spans[i].PStart + v - l.Spans[i].VStart
 }
 
-// abortLeftOutTxns aborts each transaction in leftOut that is still open in the destination's log.
+// abortLeftOutTxns is part of a failback. leftOut lists the transactions that the earlier failover didn't copy, because they were open.
+// Each one that is still open on the former source, which is now the destination, is aborted.
 func (p *aligning) abortLeftOutTxns(ctx context.Context, al *epoch.Alignment, leftOut []epoch.Txn) error {
 	p.waitFor(ctx, []string{"the abort of the transactions that the failover left out"}, awaitPause)
 	al.Local = nil
@@ -40,7 +42,8 @@ func (p *aligning) abortLeftOutTxns(ctx context.Context, al *epoch.Alignment, le
 	return nil
 }
 
-// findAgreedOffset sets al.Agreed to the offset, at most step.T, below which every transaction has the same outcome on both clusters.
+// findAgreedOffset finds the highest offset below which every transaction has the same outcome on both clusters, and stores it in
+// al.Agreed. The result is never above step.T, the offset at which the log is to be truncated.
 func (p *aligning) findAgreedOffset(ctx context.Context, al *epoch.Alignment, step epoch.AlignStep, dst conns.Leader) error {
 	return p.eng.dst.Share(ctx, dst.Addr, func(c conns.Broker) error {
 		ph, err := p.dest.NativeEnds(ctx, c, dst)

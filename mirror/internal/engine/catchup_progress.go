@@ -95,12 +95,13 @@ func (p *Partition) commandMustWait(cmd *ledger.Command) bool {
 	case r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
 		return false // An earlier command has failed the partition over, or is doing so now.
 	case r.State == epoch.StateLogAlignment && p.eng.store.ClientLocation(r.Mirror).RoleForSeq(cmd.By.Mark).HasClients():
-		// A switch has already moved the clients to this cluster, and mirroring of the partition has not begun. The failover doesn't wait,
-		// because these clients would otherwise have to wait for the copy if the source came back.
+		// A switch has already moved the clients to this cluster, and mirroring of the partition has not begun. So the failover doesn't
+		// wait. If it did, and a lost source came back, these clients would be blocked until the partition was copied.
 		return false
 	case r.Log.Open() == nil && r.Lineage == "", r.Log.Open() != nil && r.Log.Open().Kind == epoch.Native:
-		// Mirroring has not begun, so an operator's failover cancels the pending failback. Catching up would truncate the local records
-		// that the operator wants to keep. A switch's failover does catch up, because the switch needs the source's log.
+		// Nothing has been mirrored into the log since clients wrote to it, for example because a failback has only just been requested. An
+		// operator's failover (Mark is 0) then cancels the mirroring at once. Catching up would truncate the clients' records, which the
+		// operator wants to keep. A switch's failover does catch up, because the clients that it moves need the source's records.
 		if cmd.By.Mark == 0 {
 			return false
 		}
@@ -108,8 +109,8 @@ func (p *Partition) commandMustWait(cmd *ledger.Command) bool {
 	return p.probe.permit.Seq != cmd.Seq || !p.probe.permit.Released
 }
 
-// addSourceToReport adds the source's end offset, and the time at which the copy was last caught up, to a failover's report. The report is
-// left, and the copy ends at left.Offset. addSourceToReport locks mu.
+// addSourceToReport adds two values to the given failover report: the source's end offset, and the time at which the copy was last caught
+// up. The report's Offset must already be set to the copy's end. addSourceToReport locks mu.
 func (p *Partition) addSourceToReport(left *ledger.Left) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -146,8 +147,8 @@ func (p *Partition) addSourceToReport(left *ledger.Left) {
 	if h := p.probe.high; h.at.After(caughtUpAt) && left.Offset >= left.SourceEnd {
 		caughtUpAt = h.at
 	}
-	// caughtUpAt is when the copy last had all of the source's records. If this instance doesn't know that time, it takes the time from the
-	// checkpoint in the ledger. But if the copy has lost records since, the checkpoint's time would understate the loss, and is not used.
+	// caughtUpAt is when the copy last had all of the source's records. If this instance has not measured that time, it uses the time
+	// stored in the ledger. The exception is a copy that has lost records (fellBack), for which the stored time would understate the loss.
 	useCheckpoint := caughtUpAt.IsZero() && !fellBack
 	if e := p.eng.Store.Partition(p.topic, p.partition); useCheckpoint && e != nil && e.Checkpoint != nil {
 		caughtUpAt = e.Checkpoint.CaughtUp
@@ -165,8 +166,8 @@ func (p *Partition) WaitingFailover() *ledger.Command {
 	return nil
 }
 
-// CatchUpProgress returns the partition's progress, for a failover that waits for the copy to catch up. refused is the reason why the topic
-// can't be mirrored, if there is one.
+// CatchUpProgress returns the partition's progress, for a failover that waits for the copy to catch up. If the topic can't be mirrored, the
+// caller passes the reason in refused.
 func (p *Partition) CatchUpProgress(refused string) catchup.Observation {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -185,9 +186,12 @@ func (p *Partition) CatchUpProgress(refused string) catchup.Observation {
 	x.Position = max(x.Position, s.FetchedEnd)
 	switch {
 	case s.FetchedEnd > s.Tail.Position:
-		x.Appended = time.Now() // the records that wait behind an open transaction may be new
+		// Fetched records are waiting behind an open transaction. They may have just been produced, so assume that the source's last append
+		// is now.
+		x.Appended = time.Now()
 	case s.HighMoved.Before(x.Appended):
-		// The mirror has only copied a backlog since the source's end last moved, so the source's last append is no later than that move.
+		// The mirror's last write is later than the last change of the source's high watermark, so it has copied old records. That change
+		// is then the better estimate of the source's last append.
 		x.Appended = s.HighMoved
 	}
 	if err := s.TxnBuffer.SpoolErr; err != nil {
@@ -240,8 +244,8 @@ func (p *Partition) SourceEnd() (end int64, current bool) {
 // ProbeEvery is how often the caller must request the source's end offsets for the partitions that [Engine.NeedingProbe] returns.
 const ProbeEvery = time.Second
 
-// NeedingProbe returns the partitions whose lag is unknown because their fetches don't succeed. It also returns the state of each partition
-// in the ledger.
+// NeedingProbe returns the partitions whose lag is unknown because their fetches fail. The caller must request the source's end offsets for
+// them separately. The second result has each partition's state in the ledger.
 func (e *Engine) NeedingProbe() (parts []*Partition, recs []*ledger.PartitionState) {
 	e.wakeOverdue()
 	for _, p := range e.Active() {

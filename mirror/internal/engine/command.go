@@ -59,8 +59,9 @@ func commandFits(state, desired ledger.State) bool {
 	return false
 }
 
-// readyCommand returns the command to apply now, or nil. If a failover waits for a paused partition to catch up, readyCommand returns a
-// command that resumes the partition. The caller holds mu.
+// readyCommand returns the command from an operator or a switch that the partition must apply now, or nil. A failover command may have to
+// wait until the copy has caught up. A paused partition can't catch up, so readyCommand then returns a command that resumes mirroring
+// instead. The caller holds mu.
 func (p *Partition) readyCommand() *ledger.Command {
 	cmd := p.pendingCommand()
 	switch {
@@ -121,8 +122,8 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 	if p.transitionFrom == "" {
 		p.transitionFrom = p.rec.State
 	}
-	// was is the ledger state that corresponds to p.state. p.rec can have a later state, if a ledger write that seemed to fail was stored
-	// after all.
+	// The variable was holds the state in which this transition began. The ledger (p.rec) may already have a later state, if an earlier try
+	// returned an error although its write was stored.
 	was := p.transitionFrom
 	p.reload()
 	p.permitDueFailover()
@@ -144,8 +145,8 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 	refused := ""
 	if failsBack {
 		if due {
-			// Clients may be waiting for the check after a leader election. It runs first, so that a failback that has to wait doesn't
-			// delay it.
+			// The destination has had a leader election, and clients get retriable errors until the log has been checked for lost records.
+			// That check runs first, because the failback's own checks may take long.
 			return st.checkAfterElection(ctx)
 		}
 		var err error
@@ -212,7 +213,8 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 	return nil
 }
 
-// ackCommand marks cmd as handled in r. If fits is true, it also applies the command to r.
+// ackCommand marks cmd as handled in r. fits says that the command is valid in the partition's current state. Only then is the command also
+// applied to r.
 func ackCommand(r *ledger.PartitionState, cmd *ledger.Command, fits bool) {
 	r.CommandSeq = cmd.Seq
 	if !fits {
@@ -228,7 +230,9 @@ func ackCommand(r *ledger.PartitionState, cmd *ledger.Command, fits bool) {
 		again = true
 	}
 	if cmd.DiscardLocal && !cmd.Recover && r.State == epoch.StateLogAlignment {
-		r.DiscardLocal = true // Clients have written to the destination's topic since it was registered for mirroring.
+		// A command with --discard-local also applies to a LOG_ALIGNMENT that is under way. It allows the alignment to drop records that
+		// clients have written to the destination.
+		r.DiscardLocal = true
 	}
 	// A retry returns a FAILED partition to the state in which it failed, and not to LOG_ALIGNMENT. A second LOG_ALIGNMENT would truncate
 	// the log at the offset of an old failover, and so drop the records that were mirrored since (F13).

@@ -10,8 +10,8 @@ import (
 )
 
 // The destination's log cleaner keeps the latest record of each key, even if that record is hidden from clients. So the cleaner must not
-// run while hidden records follow visible ones. A minimum value for min.compaction.lag.ms is not enough, because mirrored records keep
-// their old timestamps. [topicrules.CleanerPauseConfigs] lists the configs that suspend the cleaner.
+// run while hidden records follow visible ones. An ordinary min.compaction.lag.ms would not delay the cleaner, because mirrored records
+// keep their old timestamps. [topicrules.CleanerPauseConfigs] lists the configs that do suspend it.
 
 // A failover goes on despite these errors of [Cleaner.Hold] (stopping_compacted_latest.go).
 var (
@@ -48,8 +48,9 @@ func (noCleaner) Release(context.Context, string, int32, map[string]string) (boo
 // config sync that was already running on another instance.
 const resuspendInterval = 5 * time.Second
 
-// suspendCleaner suspends compaction while a compacted log is copied again from the source. It ignores ErrCleanerContested, because the new
-// copy gets every record from the source again.
+// suspendCleaner suspends compaction while a compacted log is copied again from the source, so that clients can go on reading the old
+// records. If somebody keeps reverting the configs (ErrCleanerContested), it still returns nil. Nothing is lost for good in that case,
+// because every record is fetched from the source again.
 func (p *Partition) suspendCleaner(ctx context.Context) error {
 	if err := p.trySuspendCleaner(ctx); !errors.Is(err, ErrCleanerContested) {
 		return err
@@ -80,13 +81,14 @@ func (p *Partition) trySuspendCleaner(ctx context.Context) error {
 	return err
 }
 
-// resuspendDue reports whether it is time to set the configs that suspend the log cleaner again. The caller holds mu.
+// resuspendDue reports whether it is time to renew the suspension of the log cleaner. The topic configs that suspend it are set regularly,
+// because somebody may have reverted them. The caller holds mu.
 func (p *Partition) resuspendDue() bool {
 	return p.rebuilding() && time.Since(p.suspendedAt) >= resuspendInterval
 }
 
-// mayResumeCleaner reports whether compaction is suspended and may resume. Compaction may resume once the ledger shows that the rebuilt log
-// has replaced the old one. The caller holds mu.
+// mayResumeCleaner reports whether compaction is suspended without need. Compaction is suspended while a compacted log is copied again, and
+// may resume once the ledger shows that this work has ended. The caller holds mu.
 func (p *Partition) mayResumeCleaner() bool {
 	return p.rec != nil && p.rec.Cleaner != nil && p.rec.Shadow == nil
 }

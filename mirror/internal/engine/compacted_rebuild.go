@@ -26,21 +26,26 @@ import (
 // compactionState holds the fields of a [Partition] that only compacted topics need. The partition uses them to detect missed tombstones,
 // and to keep the log cleaner from deleting visible records in favour of hidden ones.
 type compactionState struct {
-	// lastCaughtUp is when the copy had last caught up with the source. Each recovery sets it, from the pipeline or from the checkpoint in
-	// the ledger.
+	// lastCaughtUp is the last time at which the copy had all of the source's records. It is set before copying resumes, from this
+	// instance's own measurement or from the ledger.
 	lastCaughtUp time.Time
-	// uncopiedEnd is the source offset at which the hidden batches end whose records must be mirrored again as visible records (H1). Until
-	// mirroring reaches this offset, no checkpoint is written to the ledger, and a failover must append the visible records again. If a
-	// later leader epoch begins below this offset, the source has lost the hidden batches' records, so they will never be mirrored again.
+	// uncopiedEnd is a source offset that mirroring must reach before compaction is safe (H1). The log has hidden copies of records below
+	// this offset. The log cleaner keeps the latest record of each key, so the mirror must still append these records as visible ones.
+	//
+	// Until then, the partition's progress is not stored in the ledger, and a failover must repair the log. If a new leader epoch begins
+	// below this offset, the source has lost these records, and they will never be mirrored.
 	uncopiedEnd int64
 	suspendedAt time.Time      // when the log cleaner was last confirmed to be suspended
 	lastRebuild groups.Rebuild // the last rebuild that has finished
 }
 
-// rebuildRequest is a request to copy a compacted partition's records again, either all of them or from a given offset on. The new copy
-// keeps the log cleaner from deleting visible records in favour of later, hidden records with the same key.
+// rebuildRequest is a request to append a compacted partition's records again, either all of them or from a given offset on. The log
+// cleaner keeps the latest record of each key, even if that record is hidden from clients. Appending the records again makes the visible
+// record the latest of its key.
 type rebuildRequest struct {
-	keep bool  // keep says that the log below from is kept, because the hidden batches only duplicate visible ones.
+	// keep says that only the end of the log is copied again. That is enough if all hidden batches are duplicates of visible ones, because
+	// they then endanger only the records that they duplicate.
+	keep bool
 	from int64 // the first offset to copy again, if keep is set
 }
 
@@ -57,8 +62,8 @@ func (r *rebuildRequest) merge(o *rebuildRequest) *rebuildRequest {
 	return &rebuildRequest{keep: true, from: min(r.from, o.from)}
 }
 
-// beginRebuild begins to copy a compacted partition again, by adding an empty replacement log to b. b is the description of the log that
-// the recovery is about to write to the ledger. If b already has a replacement log, that log is discarded.
+// beginRebuild begins to copy a compacted partition again. b is the partition's next entry for the ledger, which the caller will write.
+// beginRebuild adds an empty replacement log to b, and discards any earlier replacement log.
 func (p *recovering) beginRebuild(
 	ctx context.Context,
 	c *kconn.Conn,
@@ -116,8 +121,9 @@ func (p *Partition) beginRebuildAt(
 	return b, t, nil
 }
 
-// truncateLostVisible checks whether the destination has lost visible records during a rebuild. If so, it truncates the old log, which
-// clients still read, at the first lost record, and returns true.
+// truncateLostVisible is called while a compacted log is being copied again. Clients go on reading the old copy until the new copy is
+// complete. If the destination has lost records of the old copy, truncateLostVisible truncates that copy at the first lost record, and
+// returns true.
 func (p *Partition) truncateLostVisible(
 	ctx context.Context,
 	c *kconn.Conn,
@@ -160,8 +166,8 @@ func (p *Partition) truncateLostVisible(
 // rebuilding reports whether the compacted log is being copied again. The caller holds mu.
 func (p *Partition) rebuilding() bool { return p.rec != nil && p.rec.Shadow != nil }
 
-// prepareRebuild suspends compaction, and finds the end of the old log that clients read during the rebuild. The pipeline fetches nothing
-// for the rebuild until both are done.
+// prepareRebuild prepares to copy a compacted log again. It suspends compaction, and finds the end of the old copy, which clients read
+// until the new copy is complete. Nothing is fetched until both are done.
 func (p *running) prepareRebuild(ctx context.Context) error {
 	if err := p.suspendCleaner(ctx); err != nil {
 		return err
@@ -181,8 +187,9 @@ func (p *running) prepareRebuild(ctx context.Context) error {
 	return nil
 }
 
-// finishRebuild replaces the old log with the rebuilt one. No write is in flight when it is called. finishRebuild first checks up to which
-// offset the source still has the old log's records, because the leader epoch history is kept up to that offset.
+// finishRebuild is called when a compacted log has been copied again, and no write is in flight. It makes clients read the new copy instead
+// of the old one. First, it queries the source for the offset up to which the old copy matches the source's log. The leader epoch history
+// is kept up to that offset.
 func (p *running) finishRebuild(ctx context.Context) error {
 	p.mu.Lock()
 	rec := p.rec
@@ -261,8 +268,8 @@ func (p *running) finishRebuild(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// If the pipeline has already halted, a recovery follows. The recovery reads the log's end again, and finds the state ULE_RECOVERY in
-	// the ledger.
+	// If visible records were truncated, this function halts the pipeline and enters ULE_RECOVERY below. If the pipeline had halted
+	// already, the partition will read its log and its ledger entry again, and reach ULE_RECOVERY that way.
 	needsULERecovery := hidesVisible && p.pipe.Halt()
 	tail := p.pipe.Snapshot().Tail
 	p.slog.Info("the compacted topic is rebuilt, and clients read the new copy",
@@ -281,9 +288,9 @@ func (p *running) finishRebuild(ctx context.Context) error {
 	return nil
 }
 
-// rebuildIfMissedTombstones adds a rebuild to r if the copy of a compacted topic has been behind the source for longer than the source
-// keeps tombstones. Keys that were deleted on the source would otherwise remain in the copy (M26). The first copy of a log, which has never
-// caught up, is not rebuilt. The pipeline only logs a warning for it.
+// rebuildIfMissedTombstones checks whether a compacted topic's copy has been behind the source for longer than the source keeps tombstones.
+// Keys that were deleted on the source could then remain in the copy (M26). If so, it adds to r a request to copy the whole log again. A
+// partition that has never caught up is not copied again, and the pipeline only logs a warning.
 func (p *recovering) rebuildIfMissedTombstones(r *recoveryRequest, rec *ledger.PartitionState, cp *ledger.Checkpoint) {
 	p.mu.Lock()
 	last := p.syncState().SourceDrainedAt
@@ -308,8 +315,9 @@ func (p *recovering) rebuildIfMissedTombstones(r *recoveryRequest, rec *ledger.P
 	}
 }
 
-// rebuildIfNewlyCompacted adds a rebuild to r if the topic has become compacted, and hidden batches from earlier truncations or abandoned
-// writes may follow visible records (M17, H1).
+// rebuildIfNewlyCompacted handles a topic that has become compacted. Earlier truncations or abandoned writes may have left hidden batches
+// in its log, and the log cleaner would keep these in place of visible records with the same keys (M17, H1). If such batches are possible,
+// it adds to r a request to copy the whole log again.
 func (p *recovering) rebuildIfNewlyCompacted(r *recoveryRequest, rec *ledger.PartitionState) {
 	if p.compacted && epochstate.BookOf(rec, "").Unlooked() && !r.hasRestart {
 		p.slog.Warn("the topic is compacted now, and may hold hidden records that compaction would keep: it is rebuilt")
@@ -318,12 +326,12 @@ func (p *recovering) rebuildIfNewlyCompacted(r *recoveryRequest, rec *ledger.Par
 	}
 }
 
-// findInheritedHidden searches the log for hidden batches that were left by instances that mirrored the partition earlier. It adds the
-// batches to r.
+// findInheritedHidden searches a compacted log for hidden batches from the partition's earlier instances, and adds them to r. The log
+// cleaner could keep such batches in place of visible records with the same keys.
 //
-// The search normally starts at the checkpoint in the ledger. An instance writes a checkpoint only when all earlier hidden batches have
-// visible copies. That rule doesn't apply while a compacted log is being rebuilt. The search then starts at the first batch of the rebuild,
-// because the rebuild itself is the copy of all earlier batches.
+// The search normally starts at the last position stored in the ledger, because an instance stores a position only when all earlier hidden
+// batches are harmless. While the log is being copied again, the search starts at the new copy's first batch instead. The new copy
+// supersedes all earlier batches.
 func (p *recovering) findInheritedHidden(
 	ctx context.Context,
 	c *kconn.Conn,
@@ -345,8 +353,9 @@ func (p *recovering) findInheritedHidden(
 	return p.dest.FindAbandonedWrites(ctx, c, l, dst, ph, from, r)
 }
 
-// inspectForeignBatches reads the batches that another writer has appended to a compacted partition. It requests a rebuild if the log
-// cleaner could keep these batches in place of visible records (H1).
+// inspectForeignBatches reads the batches that another writer has appended to a compacted partition. These batches are hidden from clients,
+// but the log cleaner could keep them in place of visible records with the same keys (H1). If so, inspectForeignBatches requests that the
+// log is copied again.
 func (p *running) inspectForeignBatches(ctx context.Context) error {
 	p.mu.Lock()
 	s := p.syncState().Uninspected
@@ -363,8 +372,8 @@ func (p *running) inspectForeignBatches(ctx context.Context) error {
 			}
 			d := rebuildForHidden(chain, b, s.From, s.V)
 			needed = needed.merge(d)
-			// A hidden batch that needs no rebuild (d is nil) may contain source records from an instance that mirrored the partition
-			// earlier. Such a batch is harmless only after this instance has written the same records again. uncopiedEnd remembers the
+			// If d is nil, the batch may be an earlier instance's write of source records that this instance has not reached yet. The batch
+			// is hidden, but stays the latest of its keys until this instance has mirrored the same records. uncopiedEnd remembers the
 			// source offset at which these records end.
 			mirrored := b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0
 			if d == nil && b.P >= s.From && mirrored {
@@ -393,12 +402,14 @@ func (p *running) inspectForeignBatches(ctx context.Context) error {
 	return nil
 }
 
-// rebuildForHidden returns the rebuild that the hidden batch b makes necessary, or nil. The log cleaner keeps the latest record of each key
-// (H1), so hidden records are harmless only if visible copies will follow them. v is the source offset at which mirroring continues.
-// Batches below the broker's offset p are ignored.
+// rebuildForHidden returns a request to copy a compacted log again if the hidden batch b makes that necessary, and otherwise nil. The log
+// cleaner keeps the latest record of each key, so a hidden record displaces earlier visible ones (H1). b is harmless if the mirror will
+// append the same records later.
+//
+// v is the source offset at which mirroring continues. Batches below the broker's offset p are ignored.
 func rebuildForHidden(chain epoch.Chain, b epoch.Batch, p, v int64) *rebuildRequest {
-	// A mirrored batch's header contains its source offset (V) and leader epoch. If the log has the same leader epoch at that offset, the
-	// batch contains the same records as the log.
+	// A mirrored batch's header contains its source offset (V) and leader epoch. chain is the leader epoch history of the records that
+	// clients see. If it has the same epoch at that offset, the hidden batch contains the same records as clients see there.
 	same := b.Stamped && chain.At(b.V) == b.Epoch
 	switch {
 	case b.P < p:

@@ -18,8 +18,8 @@ func (e *Engine) Reader(topic string, partition int32, compacted bool) *destlog.
 	return &destlog.Reader{Topic: topic, Partition: partition, Compacted: compacted, Pool: e.dst, Offsets: e.ends.dst}
 }
 
-// findLastVisible finds the last visible batch below the broker's offset ph.Bound. If it reads batches of other writers on the way, it
-// counts them in the metrics.
+// findLastVisible finds the last batch in the destination's log that is visible to clients. It searches below ph.Bound, which is an offset
+// of the broker. If it comes across batches that the mirror has not written, it counts them in the metrics.
 func (p *Partition) findLastVisible(
 	ctx context.Context,
 	c conns.Broker,
@@ -43,9 +43,11 @@ func (p *Partition) findLastVisible(
 	return got.Recovered, got.Anchor, nil
 }
 
-// rewriteStranded appends a second copy of the batches that the destination has acknowledged under an unexpected leader epoch, because such
-// batches are hidden from clients (H31). It returns nil if there is no such batch. It does nothing while a compacted log is being rebuilt,
-// because the old log still has the records.
+// rewriteStranded repairs the log after the destination's leader epoch has changed during mirroring. Clients see a mirrored batch only if
+// the broker has appended it under the leader epoch stored in the ledger. So batches acknowledged under the new epoch are hidden, and
+// rewriteStranded appends them again (H31). It returns nil if there is no such batch.
+//
+// It does nothing while a compacted log is being copied again, because clients then still read the previous copy.
 func (p *Partition) rewriteStranded(
 	ctx context.Context,
 	k *epochrewrite.Rewriter,
@@ -74,8 +76,8 @@ func (p *Partition) ownWrites() destlog.WriteHistory {
 	return m
 }
 
-// reopenNativeSpan stores in the ledger a new offset at which clients' writes begin. It is called when the destination has lost records, so
-// that its log no longer reaches the offset that the ledger had.
+// reopenNativeSpan repairs a log that has failed over. The ledger stores the broker's offset at which clients' writes begin, and the
+// destination has lost records below that offset. reopenNativeSpan stores a new offset that fits the shorter log.
 func (p *Partition) reopenNativeSpan(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader, r epoch.Repair) error {
 	l := &rec.Log
 	var vEnd int64

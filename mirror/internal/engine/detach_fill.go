@@ -31,8 +31,8 @@ import (
 const (
 	fillStepTime         = time.Second
 	fillProgressInterval = 3 * time.Second // minimum time between two ledger writes of a fill's progress
-	// fillSlotTimeout is how long a partition keeps its [fillSlot] between two steps. The limit is needed because a command may have ended
-	// the fill.
+	// fillSlotTimeout is how long a partition that pauses between two steps still counts against the limit on unfinished fills. Without
+	// this timeout, a fill that a command has ended would count for ever.
 	fillSlotTimeout = 10 * time.Second
 	// topicCheckTTL is how long the partitions of a topic share the result of one [topicCheck].
 	topicCheckTTL = time.Minute
@@ -46,12 +46,13 @@ type FillOptions struct {
 	Dest   *conns.Clients
 	// Source is the client for the source cluster. It is nil unless new logs are filled. If Source is set, [Options].Configs is required.
 	Source *kgo.Client
-	// Room is how many offsets a log is filled beyond the source's end, to make up for holes that the source gets later. Room applies if
-	// the topic already has holes, or matches RoomFor.
+	// Room is how many offsets a log is filled beyond the source's end. Each hole takes an offset on the source but none on the
+	// destination. The extra offsets keep the destination broker's offsets from falling behind the source's. Room applies if the topic
+	// already has holes, or matches RoomFor.
 	Room    int64
 	RoomFor *topicrules.TopicFilter // may be nil
-	// MayRecopy allows the engine to empty a copy and mirror it again. That is needed when the source's log gets its first holes, and the
-	// fill has left no spare offsets for them (detach_recopy.go).
+	// MayRecopy allows the engine to empty a copy, fill it further, and mirror it again (detach_recopy.go). That is needed when the
+	// source's log gets its first holes. The destination doesn't store holes, so its broker's offsets then fall behind the source's.
 	MayRecopy bool
 }
 
@@ -67,8 +68,8 @@ type fillScheduler struct {
 // slots.
 type fillLimits struct {
 	steps chan struct{}
-	// short and long limit the unfinished short and long fills. A partition keeps its slot until its fill is done, because the brokers free
-	// the last segment of empty records only then.
+	// short and long limit the number of unfinished fills, separately for fills below and from fill.LongFillOffsets on. An unfinished fill
+	// uses disk space, because the brokers free its last segment of empty records only when the fill is done.
 	short, long chan struct{}
 }
 
@@ -84,8 +85,9 @@ func newFillScheduler(o *FillOptions) *fillScheduler {
 	return f
 }
 
-// topicCheck is the cached result of the check that precedes a topic's first fill, shared by the topic's partitions. For a compacted topic,
-// the check is whether the destination allows a fill. For any other topic, the check is whether the source's log has holes.
+// topicCheck is the cached result of a query that decides how a topic is filled. The topic's partitions share it. For a compacted topic,
+// the result says whether the destination allows a fill at all. For any other topic, it says whether the source's log has holes, in which
+// case the fill adds spare offsets.
 type topicCheck struct {
 	lock  ctxsync.Lock
 	at    time.Time
@@ -99,7 +101,8 @@ type fillState struct {
 	start    int64
 	storedAt time.Time
 	slot     fillSlot
-	// discard is the end offset of the old log, if the fill replaces an old log. The fill may delete the records below this offset.
+	// discard is the offset below which the fill may delete mirrored records. It is set if a partition was mirrored before, and is filled
+	// again because its mirroring starts over.
 	discard int64
 	round   int16
 	// lastSuccess is when a step last ended without an error, in Unix nanoseconds. Other goroutines read it.
@@ -119,7 +122,8 @@ type fillSlot struct {
 	idle *time.Timer // releases the slot; nil during a step, and if no slot is held
 }
 
-// acquire reports whether the partition still has its slot, or has got a slot in sem before the timeout.
+// acquire reports whether the partition may go on with its fill. sem is the semaphore that limits the number of unfinished fills. A
+// partition that has no slot left from its previous step waits briefly for a new one.
 func (s *fillSlot) acquire(ctx context.Context, sem chan struct{}) bool {
 	kept := s.idle != nil && s.idle.Stop()
 	s.idle = nil
@@ -139,8 +143,8 @@ func (s *fillSlot) endStep(keep bool) {
 	}
 }
 
-// tryAcquire takes a slot in sem, and reports whether it succeeded. It waits at most fillStepTime, because a command may have arrived for
-// the partition.
+// tryAcquire takes a slot in the semaphore sem, and reports whether it succeeded. It waits at most fillStepTime, because a waiting
+// partition can't apply commands such as a failover.
 func tryAcquire(ctx context.Context, sem chan struct{}) bool {
 	wait := time.NewTimer(fillStepTime)
 	defer wait.Stop()
@@ -208,14 +212,18 @@ func (f *fillScheduler) allowed(ctx context.Context, p *Partition) (bool, error)
 	})
 }
 
-// room returns how many offsets a partition is filled beyond the source's end. A hole uses offsets on the source and none on the
-// destination. Without the extra offsets, the destination broker's offsets would therefore fall behind the source's.
+// room returns the number of spare offsets that a partition's fill adds beyond the source's end. Holes are not copied, so each hole takes
+// an offset on the source but none on the destination. The spare offsets keep the destination broker's offsets from falling behind the
+// source's, which same_offsets must prevent.
 func (f *fillScheduler) room(ctx context.Context, p *Partition) (int64, error) {
-	// Compaction will leave holes, and an operator can name other topics that will get holes. These topics need not be searched for holes.
+	// A compacted topic will get holes, and so will the topics that the operator has listed in RoomFor. Both get spare offsets without a
+	// search for holes.
 	if p.compacted || (f.RoomFor != nil && f.RoomFor.Match(p.topic)) {
 		return f.Room, nil
 	}
-	if f.View.LackedRoom(p.topic) { // the search below reads only samples, and may miss rare transactions
+	if f.View.LackedRoom(p.topic) {
+		// An earlier fill of this topic had too few spare offsets, so the topic is known to get holes. The search below reads only samples,
+		// and could miss them.
 		return f.Room, nil
 	}
 	switch holes, err := f.checkTopic(ctx, p, func() (bool, error) { return fill.HasHoles(ctx, f.Source, p.topic) }); {
@@ -311,7 +319,9 @@ func (f *fillScheduler) advance(ctx context.Context, p *Partition, id ledger.ID,
 	}
 	end, err = log.Advance(ctx, note.Target, fillStepTime)
 	if errors.Is(err, kerr.PolicyViolation) {
-		p.eng.Configs.SyncSoon() // the compacted topic doesn't have the cleanup policy for a fill yet
+		// A compacted topic needs a temporary cleanup.policy that allows the fill's empty records to be deleted. The config sync has yet to
+		// set it.
+		p.eng.Configs.SyncSoon()
 	}
 	return end, err == nil && end >= note.Target, err
 }
@@ -358,7 +368,9 @@ func (p *aligning) fillNewLog(ctx context.Context, al *epoch.Alignment, start in
 	p.mu.Lock()
 	known := p.rec.TopicID
 	p.mu.Unlock()
-	if known != id { // Store the topic id first. Otherwise the topic sync would mistake the fill's records for a client's records.
+	if known != id {
+		// Before the fill writes anything, store the destination's topic id in the ledger. Without that id, the task that syncs topics
+		// would mistake the fill's records for a client's.
 		return false, p.put(ctx, func(r *ledger.PartitionState) { r.TopicID = id })
 	}
 	al.Local.PEnd, done, err = f.advance(ctx, p.Partition, id, start, al.Local.PEnd)
@@ -368,11 +380,11 @@ func (p *aligning) fillNewLog(ctx context.Context, al *epoch.Alignment, start in
 	return done, err
 }
 
-// fillEmptiedLog performs one step of the fill for a log that starts over at the source offset start, because the source has deleted all
-// records that the log contains. It reports whether mirroring can now resume.
+// fillEmptiedLog performs one step of a fill when mirroring must start over, because the source has deleted all records that the copy
+// contains. start is the source offset at which mirroring will resume. The result says whether it can resume now.
 //
-// A log with diverged records that a failback has truncated is not filled, so that these records can still be exported. The broker's
-// offsets then differ from the source's.
+// If a failback has hidden diverged records in the log, there is no fill, because a fill would delete them. The broker's offsets then
+// differ from the source's.
 func (p *recovering) fillEmptiedLog(ctx context.Context, rec *ledger.PartitionState, start int64) (done bool, err error) {
 	f := p.eng.fills
 	switch {
@@ -393,8 +405,8 @@ func (p *recovering) fillEmptiedLog(ctx context.Context, rec *ledger.PartitionSt
 		return false, err
 	}
 	if round := max(rec.Log.LastGen, 1); p.filling.round != round {
-		// This ledger write succeeds only if the partition is still assigned to this instance. Success therefore proves that no instance
-		// has taken the partition over and mirrored records below end.
+		// The fill will delete all records below the offset end. Another instance must not have taken the partition over and written some
+		// of them. This ledger write rules that out, because it succeeds only if the partition is still assigned to this instance.
 		if err := p.put(ctx, func(*ledger.PartitionState) {}); err != nil {
 			return false, err
 		}
@@ -409,11 +421,12 @@ func (p *recovering) fillEmptiedLog(ctx context.Context, rec *ledger.PartitionSt
 	return done, err
 }
 
-// primeEmptyLog writes and deletes one empty record if the source has had records but none was copied, because all were deleted or aborted.
-// It reports whether the log must be read again.
+// primeEmptyLog writes and deletes one empty record in the destination's log, so that producers can move there. From Kafka 4.5 on, a log
+// that has never had a record accepts only sequence number 0 from an unknown producer (KAFKA-15591, W20). librdkafka treats the refusal as
+// fatal.
 //
-// From Kafka 4.5 on, a log that has never had a record accepts only sequence number 0 from an unknown producer (KAFKA-15591, W20).
-// librdkafka treats the refusal as fatal. A failover tries the write only once, and goes on even if the write fails.
+// The write is needed if all of the source's records were deleted or aborted, so that none was copied. A failover tries it only once, and
+// goes on even if it fails. The result says whether the failover must read the log again.
 func (p *stopping) primeEmptyLog(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) bool {
 	switch {
 	case p.eng.fills == nil || p.primed:
@@ -439,7 +452,8 @@ func (p *stopping) primeEmptyLog(ctx context.Context, st *epoch.Stop, rec *ledge
 	return true
 }
 
-// writePrimer writes and deletes one empty record in a log that has no visible record between the offsets start and end.
+// writePrimer writes and deletes one empty record, so that the broker accepts any sequence number from a producer that moves here. start
+// and end are the empty log's offsets as clients see them.
 func (p *stopping) writePrimer(ctx context.Context, rec *ledger.PartitionState, start, end int64) error {
 	f := p.eng.fills
 	if start < end {
@@ -450,7 +464,8 @@ func (p *stopping) writePrimer(ctx context.Context, rec *ledger.PartitionState, 
 	}
 	_, err := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition}.Advance(ctx, 1, fillStepTime)
 	if err != nil && start < end {
-		// Remove the stored log start again, because a client's record may get the offset that the empty record was meant to have.
+		// The write has failed, so remove the stored log start again. That entry assumes that the broker's first offset holds the empty
+		// record, but a client's record may now get that offset.
 		return errors.Join(err, f.Writer.PutNotes(ctx, trimnote.Subject.Tombstone(rec.Key())))
 	}
 	return err

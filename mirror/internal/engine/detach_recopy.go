@@ -17,17 +17,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// A fill can leave room: spare offsets that make up for later holes in the source's log. In a log without room, the broker's offsets fall
-// behind the source's at the first hole. A fill is possible only before the first record, so the instance that mirrors such a log copies
-// the log again (H35):
+// Holes are not copied, so each hole takes an offset on the source but none on the destination. A fill can add spare offsets for that,
+// called room. Without room, the broker's offsets fall behind the source's at the first hole. A fill is possible only before the first
+// record, so the instance that mirrors such a log copies it again (H35):
 //
-//  1. The instance checks that the source still has all of the log's records. It checks once while mirroring runs, and again after halting
-//     it.
+//  1. The instance reads the destination's log, and checks that the source still has all of these records. It does so once while mirroring
+//     runs, and again after halting it.
 //  2. The instance stores the new fill in the ledger, and marks the log as empty. From then on, nobody relies on the old records.
-//  3. The instance deletes the records that it has read in step 1, fills the log, and resumes mirroring after the fill.
+//  3. The instance deletes the records that it has checked, fills the log, and resumes mirroring.
 //
-// The topic is never deleted, because that request could take effect after a failover. If anything unexpected happens, the partition goes
-// on mirroring. The fill's note in the ledger then makes this instance, or the partition's next owner, start again at step 1.
+// The topic itself is never deleted, because a delayed DeleteTopics request could take effect after a failover. If anything unexpected
+// happens, the partition goes on mirroring. The fill's note in the ledger then makes this instance, or the next one that mirrors the
+// partition, start again at step 1.
 
 const (
 	// recopyRetryInterval is the pause before the next check, if a check could not decide whether to copy the log again.
@@ -37,16 +38,18 @@ const (
 	recopyCheckTimeout = 15 * time.Second
 )
 
-// recopyRequest is a request to empty a partition's copy, fill it, and mirror it again, together with the progress of that work. With
-// same_offsets, this is needed when the source's log gets its first holes and the earlier fill has left no spare offsets for them.
+// recopyRequest is a request to empty a partition's copy, fill it further, and mirror it again. It also holds the progress of that work.
+// With same_offsets, this is needed when the source's log gets its first holes. Holes are not copied, so the destination broker's offsets
+// would fall behind the source's.
 type recopyRequest struct {
-	source     conns.Leader // the source's leader that has confirmed the log's records
-	emptied    bool         // emptied says that the ledger already describes the log as empty.
-	checkedEnd int64        // checkedEnd is the broker's offset up to which the source is known to have the copy's records.
+	// source is the source's leader at the time when it was checked that the source still has all of the copy's records.
+	source     conns.Leader
+	emptied    bool  // emptied says that the ledger already describes the log as empty.
+	checkedEnd int64 // checkedEnd is the broker's offset up to which the source is known to have the copy's records.
 }
 
-// checkRoom checks whether a running partition has too few spare offsets for the source's holes. If so, it wakes the partition, which may
-// then copy the log again. The caller holds mu.
+// checkRoom checks whether the destination broker's offsets have fallen behind the source's, which happens because holes are not copied. If
+// so, it wakes the partition, which may then fill its log further and copy it again. The caller holds mu.
 func (p *Partition) checkRoom(s pipeline.Snapshot) {
 	r, ok := p.state.(*running)
 	if !ok || !p.eng.fills.appliesTo(p.topic) || p.rebuilding() {
@@ -68,7 +71,8 @@ func (p *Partition) staysOnSource() bool {
 	c := p.eng.store.ClientLocation(p.rec.Mirror)
 	// Err is set if the switch's state can't be read. OnThisCluster means that the clients use the destination.
 	onSource := c.Err == nil && !c.OnThisCluster
-	// A switch that is under way (Moving) or a pending command may fail the partition over. The log must not be empty at that moment.
+	// A switch that is under way (Moving) or a pending command may fail the partition over. The log must then not be emptied to be copied
+	// again.
 	return onSource && !c.Moving && p.pendingCommand() == nil
 }
 
@@ -83,8 +87,8 @@ func (p *Partition) fillingForRecopy() bool {
 	return r.request.recopy != nil && r.request.recopy.emptied
 }
 
-// requestRecopy checks whether the log can be copied again, while mirroring still runs. Only if the check passes does it halt the partition
-// and request the new copy.
+// requestRecopy halts the partition, and requests that its log is emptied and copied again. First, before it interrupts mirroring, it
+// checks that this is safe. If the check fails, mirroring goes on.
 func (p *running) requestRecopy(ctx context.Context) error {
 	p.mu.Lock()
 	p.lacksRoom = false
@@ -104,11 +108,11 @@ func (p *running) requestRecopy(ctx context.Context) error {
 	return nil
 }
 
-// planRecopy checks whether the log can be emptied and copied again (step 1), and returns the ledger note for the new fill. The note's
-// field Reached is the end offset of the records that were checked.
+// planRecopy checks whether the destination's log can safely be emptied, filled further and copied again. If so, it returns the ledger note
+// that describes the planned fill. The note's field Reached is the broker's offset up to which the old records may be deleted.
 //
-// planRecopy returns nil if the log is not to be copied again. If the reason is permanent, it stores the reason in the ledger. Errors are
-// only logged, because they must not interrupt mirroring.
+// Otherwise planRecopy returns nil, and stores any permanent reason in the ledger. Errors are only logged, because they must not interrupt
+// mirroring.
 func (p *Partition) planRecopy(ctx context.Context, src conns.Leader) *ledger.Fill {
 	f := p.eng.fills
 	was := f.noteOf(p)
@@ -139,8 +143,8 @@ func (p *Partition) planRecopy(ctx context.Context, src conns.Leader) *ledger.Fi
 	return &next
 }
 
-// checkRecopyable reads the destination's log, and then checks that the source still has all of that log's records. It returns the fill's
-// ledger note, updated with the offset that the new fill must reach.
+// checkRecopyable returns an error unless the source still has all records of the destination's log, so that the log can be emptied and
+// copied again. note describes the log's previous fill. The result describes the fill that will follow the emptying.
 func (p *Partition) checkRecopyable(ctx context.Context, src conns.Leader, note ledger.Fill) (ledger.Fill, error) {
 	f := p.eng.fills
 	p.mu.Lock()
@@ -185,8 +189,8 @@ func (p *Partition) checkRecopyable(ctx context.Context, src conns.Leader, note 
 
 func firstVisibleOffset(l *epoch.Log) int64 { return max(l.Start, l.Spans[0].VStart) }
 
-// emptyForRecopy checks again that the log, whose end offset is end, may be copied again. If so, it changes r so that the recovery empties
-// the log (step 2).
+// emptyForRecopy checks once more that the log can safely be emptied and copied again. If so, it stores the planned fill in the ledger, and
+// changes the request r so that the caller empties the log. end is the broker's end offset.
 func (p *recovering) emptyForRecopy(ctx context.Context, r *recoveryRequest, rec *ledger.PartitionState, end int64) error {
 	note := p.planRecopy(ctx, r.recopy.source)
 	if note == nil || note.Reached != end {
@@ -198,7 +202,8 @@ func (p *recovering) emptyForRecopy(ctx context.Context, r *recoveryRequest, rec
 		return err
 	}
 	p.slog.Info("the log has got its first holes, so it is copied again with room for them", "room", note.Room)
-	// Drop the transaction buffer now, because the ledger write that empties the log may succeed although it returns an error.
+	// The records that wait behind open transactions don't fit an emptied log. Drop them before the ledger write that empties the log,
+	// because that write may be stored even if it returns an error.
 	p.pipe.Advance(pipeline.Done{TxnBuffer: pipeline.DropTxnBuffer})
 	r.force = true
 	r.hasRestart = true
@@ -207,8 +212,8 @@ func (p *recovering) emptyForRecopy(ctx context.Context, r *recoveryRequest, rec
 	return nil
 }
 
-// fillForRecopy deletes the old records of a log that is to be copied again, and performs a part of the new fill (step 3). It reports
-// whether the recovery r can go on.
+// fillForRecopy deletes the old records of a log that is to be copied again, and then fills the log for a short time. It reports whether
+// the fill is over, so that the caller can go on to resume mirroring.
 func (p *recovering) fillForRecopy(ctx context.Context, r *recoveryRequest, rec *ledger.PartitionState) (done bool, err error) {
 	f := p.eng.fills
 	start := firstVisibleOffset(&rec.Log)

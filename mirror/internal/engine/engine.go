@@ -109,16 +109,17 @@ type Options struct {
 	// FollowsUnclean reports whether a topic's copy may be truncated after an unclean leader election on the source (epoch.SettingULE). The
 	// result may change at any time.
 	FollowsUnclean func(topic string) bool
-	// SplitsTimes reports whether all instances can serve a batch that was merged from several batches with LogAppendTime. It may be nil.
+	// SplitsTimes reports whether the mirror may merge batches that have LogAppendTime. That requires that every instance can restore each
+	// record's own timestamp when it serves a merged batch. SplitsTimes may be nil.
 	SplitsTimes func() bool
 	// SourceContext returns the context for a request to the source. The context is cancelled if an operator declares the source lost.
 	SourceContext func(context.Context) (_ context.Context, done func())
 	// SourceLedger returns a partition's state in the source cluster's ledger. The result must include everything that was written to that
 	// ledger before the call.
 	SourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
-	// WhyNotReady returns the reason why a topic can't fail back. It is called for topics that the mirror doesn't select ([Spec].Idle).
-	// sure means that waiting won't help. The function must not use responses that the source sent before the time since. WhyNotReady is
-	// nil if this instance's configuration lacks the mirror.
+	// WhyNotReady is called when a failback is requested for a topic that the mirror doesn't select now ([Spec].Idle). It returns the
+	// reason why the topic isn't mirrored. sure means that waiting won't help. The function must ignore responses from the source that are
+	// older than the given time. WhyNotReady is nil if this instance's configuration lacks the mirror.
 	WhyNotReady func(topic string, since time.Time) (why string, sure bool)
 	// EndTxns ends the transactions that are open in a destination partition. A transaction that stayed open across a truncation would
 	// block read_committed consumers (H9).
@@ -139,11 +140,13 @@ type Options struct {
 	// before either runs, and must end together. ShareWith may be nil.
 	ShareWith *Engine
 
-	NoteProducers failover.ProducersNoteFunc // if nil, a failover doesn't store the source's producers
-	Configs       ConfigSyncer               // if nil, the topics' configs are not checked
-	Spools        pipeline.Spools            // if nil, records behind open transactions stay in memory
-	Fill          *FillOptions               // if nil, no log is filled
-	Journal       Journal                    // if nil, zero_loss protects no partition
+	// NoteProducers builds the ledger entry with which the source's producers can continue after a failover. If it is nil, no such entry is
+	// written.
+	NoteProducers failover.ProducersNoteFunc
+	Configs       ConfigSyncer    // if nil, the topics' configs are not checked
+	Spools        pipeline.Spools // if nil, records behind open transactions stay in memory
+	Fill          *FillOptions    // if nil, no log is filled
+	Journal       Journal         // if nil, zero_loss protects no partition
 	// AbortTxns aborts the listed transactions in a destination partition, and reports whether any of them was open. The offsets in txns
 	// are the broker's offsets.
 	AbortTxns func(ctx context.Context, k partkey.Key, txns []epoch.Txn) (bool, error)
@@ -170,9 +173,9 @@ type Engine struct {
 	seed   maphash.Seed           // for the hashes that Audit compares
 
 	saving sync.Mutex    // guards saved and due; must be locked before mu
-	saved  active.Cursor // CheckpointsDue has seen all changes up to this cursor
-	// due holds the partitions whose checkpoints have yet to be taken, although CheckpointsDue has already seen their changes. The key is
-	// the number of the ledger partition that stores the checkpoint.
+	saved  active.Cursor // saved marks how far CheckpointsDue has read the list of changed partitions.
+	// due holds the partitions whose progress may have to be written to the ledger. CheckpointsDue adds them, and CheckpointsIn removes
+	// them. The key is the number of the ledger partition that stores their progress.
 	due map[int32]map[*Partition]bool
 
 	mu     sync.Mutex
@@ -327,8 +330,8 @@ type Spec struct {
 	// KeepsTombs is the source topic's delete.retention.ms, or 0 if that is not known. A mirror that lags for longer
 	// may miss tombstones (M26).
 	KeepsTombs time.Duration
-	// Idle means that the mirror's configuration doesn't select the topic now. The partition can still fail over, and its log is then
-	// checked after each leader election. But the partition copies nothing, and can't leave STOPPED.
+	// Idle means that the mirror's configuration doesn't select the topic now. The partition copies nothing, and can't fail back. It can
+	// still fail over. Once it is STOPPED, its log is checked for lost records after each leader election, as usual.
 	Idle bool
 }
 
@@ -420,9 +423,9 @@ func (e *Engine) SetSource(c *Cluster) {
 	e.applyMetadata(&e.source, c, func(p *Partition, l conns.Leader) { p.setSource(l, true) })
 }
 
-// SetDest gives the engine newer metadata of the destination. When a partition's leader epoch has changed, the partition reads the end of
-// its log again. It also gives its further batches a new generation number, so that delayed writes with the old number stay hidden (F4b).
-// The caller should therefore poll the metadata every few seconds.
+// SetDest gives the engine newer metadata of the destination. The caller should poll the metadata every few seconds, because partitions
+// must notice a new leader epoch. After such a change, a partition reads the end of its log again, and makes sure that its delayed writes
+// stay hidden from clients (F4b).
 func (e *Engine) SetDest(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

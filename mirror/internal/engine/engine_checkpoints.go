@@ -18,8 +18,8 @@ func (e *Engine) Checkpoints() (out []ledger.Checkpoint) {
 	return out
 }
 
-// CheckpointsDue returns the ledger partitions in which checkpoints may have changed. The caller must then call [Engine.CheckpointsIn] for
-// each of them.
+// CheckpointsDue returns the numbers of the ledger partitions that may need new checkpoints. A checkpoint says how far a mirrored partition
+// is copied. To get the checkpoints themselves, the caller must call [Engine.CheckpointsIn] with each number.
 func (e *Engine) CheckpointsDue() []int32 {
 	e.saving.Lock()
 	defer e.saving.Unlock()
@@ -37,7 +37,8 @@ func (e *Engine) CheckpointsDue() []int32 {
 	return slices.Sorted(maps.Keys(e.due))
 }
 
-// CheckpointsIn returns the current value of each changed checkpoint that belongs in the ledger partition n.
+// CheckpointsIn returns the checkpoints to write to the ledger partition n. A checkpoint says how far a mirrored partition is copied. It is
+// returned only if it has changed since it was last returned.
 func (e *Engine) CheckpointsIn(n int32) (out []ledger.Checkpoint) {
 	e.saving.Lock()
 	defer e.saving.Unlock()
@@ -53,8 +54,8 @@ func (e *Engine) CheckpointsIn(n int32) (out []ledger.Checkpoint) {
 	return out
 }
 
-// checkpointTaken reports whether the partition's checkpoint was collected for writing to the ledger after the partition last changed. The
-// caller holds e.saving.
+// checkpointTaken reports whether CheckpointsIn has already handled the partition's last change, by collecting the partition's progress for
+// the ledger. changed identifies that change. The caller holds e.saving.
 func (e *Engine) checkpointTaken(p *Partition, changed active.Cursor) bool {
 	return changed <= e.saved && !e.due[ledger.PartitionOf(p.topic, p.partition)][p]
 }

@@ -132,7 +132,8 @@ func (p *failed) retry(ctx context.Context) error {
 	}
 	switch prev {
 	case epoch.StateEpochFencing, epoch.StateULERecovery, epoch.StateMirroring:
-		// Nothing is written to the ledger yet. The recovery will replace FAILED with its own ledger write.
+		// Nothing is written to the ledger yet. The partition first reads the end of its log again, and replaces FAILED in the ledger when
+		// that has succeeded.
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.unselected {
@@ -142,7 +143,9 @@ func (p *failed) retry(ctx context.Context) error {
 			return nil
 		}
 		p.become(&recovering{Partition: p.Partition, request: &recoveryRequest{why: "retry"}})
-		p.pipe.Halt() // Halting the pipeline lets newer errors replace the reason for FAILED in the partition's status.
+		// The pipeline isn't running. Halt is called only for its side effect: newer errors can again replace the reason for FAILED in the
+		// partition's status.
+		p.pipe.Halt()
 		return nil
 	}
 	if written {

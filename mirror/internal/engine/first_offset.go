@@ -14,9 +14,9 @@ func (p *Partition) firstOffset(sourceStart int64) int64 {
 	return max(sourceStart, beginnote.Of(p.eng.store, p.rec))
 }
 
-// sourceCopyStart is for a failback, in which the current source used to be a copy of this log. It returns the offset at which that copy
-// began, or 0. The failback keeps the local records below that offset. The result is -1 if the offset is unknown, and the failback then
-// keeps all records.
+// sourceCopyStart is for a failback. The other cluster was once mirrored from this one, and that mirror may have skipped old records.
+// sourceCopyStart returns the first offset that it copied, or 0 if it skipped nothing. The failback keeps this cluster's records below that
+// offset. If the offset is unknown, the result is -1, and the failback keeps all records.
 func (p *Partition) sourceCopyStart() int64 {
 	point, err := beginnote.Remote.Shared(p.eng.store, p.topic)
 	if err != nil {
@@ -34,5 +34,5 @@ func omitted(s pipeline.Snapshot, l *epoch.Log) int64 {
 	return max(l.Start-s.SourceStart, 0)
 }
 
-// Omits reports whether the source still has records below the start of l.
+// Omits reports whether the copy lacks old records that the source still has. l describes the copy's log.
 func (p *Partition) Omits(l *epoch.Log) bool { return omitted(p.pipe.Snapshot(), l) > 0 }

@@ -44,17 +44,17 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 		return groups.Bounds{}, groups.NotReady
 	}
 	remirrored := p.remirroredRange()
-	// A failback may have truncated records that both clusters had, and copies them again up to remirrored.To. The group sync waits for
-	// this copy. Otherwise it would lower groups' offsets to an end that is about to rise again.
+	// A failback may have truncated records that both clusters had. Until they have been mirrored again (up to remirrored.To), the group
+	// sync waits. Otherwise it would lower groups' offsets to a log end that is about to rise.
 	//
-	// But the sync must not wait if the source lacks the next record. After the source has deleted records, mirroring itself waits until
-	// the groups have been synced.
+	// The exception is that the source lacks the next record. If the source has deleted it, mirroring waits for the group sync, so the two
+	// would wait for each other.
 	at := s.Tail.Position
 	sourceHasNext := at >= s.SourceStart && (s.SourceEnd < 0 || at < s.SourceEnd)
 	if at < remirrored.To && sourceHasNext {
 		return groups.Bounds{}, groups.NotReady
 	}
-	if p.rebuilding() { // During a rebuild, the bounds are those of the old log, which clients still read (H15).
+	if p.rebuilding() { // The compacted log is being copied again. Clients still read the previous copy, so its bounds apply (H15).
 		if !s.VisibleTail.Known {
 			return groups.Bounds{}, groups.NotReady
 		}
@@ -89,21 +89,22 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	}, 0
 }
 
-// syncGroupsOnce syncs the groups' offsets one last time before the partition becomes STOPPED with the log l. A failed sync doesn't block
-// the failover.
+// syncGroupsOnce syncs the groups' offsets one last time before the partition becomes STOPPED. l is the log that the failover will store. A
+// failed sync doesn't block the failover.
 //
-// It returns false if it has just run a sync. A sync takes time, so the caller must then check the log's end and call syncGroupsOnce again.
-// It returns true if no further sync is needed. If l ends in mirrored records, it then also moves the start of l towards the source's log
-// start, as far as the groups' synced offsets allow.
+// If the sync had to run, the result is false. The log may have changed meanwhile, so the caller must check that its end is the same, and
+// call again. If no sync is needed any more, the result is true. A mirrored log's start is then moved towards the source's, as far as the
+// groups' synced offsets allow.
 func (p *stopping) syncGroupsOnce(ctx context.Context, st *epoch.Stop, l *epoch.Log) bool {
 	if was := st.Book.Log.Open(); was == nil || was.Kind == epoch.Native || l.Open() == nil {
 		return true // Nothing was mirrored since clients last wrote to this cluster, so their committed offsets remain valid.
 	}
-	// groupsDone is a copy of st from the time of the last sync. That sync is valid only if the log's end (Opened) has not been read again
-	// since. FinalGroupSync is nil if the mirror syncs no groups.
+	// The groups count as synced unless the failover has queried the log's end again since the last sync. Each query sets a new st.Opened,
+	// and groupsDone has the value from the time of the sync. FinalGroupSync is nil if the mirror syncs no groups.
 	synced := p.groupsDone != nil && p.groupsDone.Opened == st.Opened
 	if p.eng.FinalGroupSync == nil || synced {
-		// The log start follows the source's, unless the source has lost most of its records at once.
+		// Move the log start up to the source's. If the source has emptied many topics at once, that is treated as a disaster, and the copy
+		// keeps its records instead.
 		to := min(p.pipe.Snapshot().AllowedStart, l.Open().VStart)
 		if !p.keepsStart.Load() && p.checkStartMove(ctx, l, p.pipe.Snapshot().Tail.VEnd, to) == nil {
 			*l = *l.AdvanceStart(to)
@@ -138,8 +139,8 @@ func (p *Partition) finalBounds(final groups.Bounds, since time.Time) groups.Bou
 	final.WasFetching = since.Sub(s.LastFetch) < p.eng.Tuning.FetchWaitMax+responseGrace
 	final.NextStart = pendingLogStart(s, l)
 	final.Omitted = omitted(s, l)
-	// The failover will advance the log start to this offset. A group whose offset stayed below the start would be reset, and might skip
-	// records.
+	// The failover will advance the log start to AllowedStart. Raise the lower bound for the groups' offsets to match. A group whose offset
+	// stayed below the log start would be reset, and might skip records.
 	final.Start = max(final.Start, min(s.AllowedStart, final.End))
 	return final
 }
@@ -149,8 +150,8 @@ func (p *Partition) sourceRecreated() bool {
 	return p.src.Known && !p.src.ID.IsZero() && p.src.ID != p.mirroredID()
 }
 
-// remirroredRange returns the range of offsets that the latest failback has truncated although both clusters had them. These records are
-// mirrored again at the same offsets. The caller holds mu.
+// remirroredRange returns the offsets that the latest failback has truncated and must mirror again. To remove a whole transaction, a
+// failback may truncate below the point where the logs diverge. It then also removes records that both clusters have. The caller holds mu.
 func (p *Partition) remirroredRange() groups.Refill {
 	if c := p.rec.Cut; c != nil && c.Same > c.From {
 		return groups.Refill{From: c.From, To: c.Same}

@@ -9,12 +9,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Kafka Streams deletes the records of a repartition topic as soon as it has committed their offsets. On the destination, the commit
-// barrier delays the group's offsets until the application's output has been mirrored. After a failover, the group would therefore need the
-// deleted records. So the same barrier delays the source's log start, and the copy's log start follows only afterwards (R9).
+// Kafka Streams reads a repartition topic, writes results to another topic, commits its offsets, and then deletes the records that it has
+// read. The mirror copies the committed offsets only once those results have been mirrored. If a failover comes earlier, the application
+// must read the deleted records again on the destination. So the copy keeps them: its log start follows the source's only once the results
+// have been mirrored (R9).
 
-// pendingLogStart returns the source's log start offset if that offset is above the start of l, but the copy may not follow it yet.
-// Otherwise it returns 0. The copy follows only after the output that groups have made of the deleted records has been mirrored.
+// pendingLogStart returns the source's log start offset if the copy l has yet to get permission to move its start there. Otherwise it
+// returns 0. Applications may have produced results from the records that the source has deleted. The copy keeps these records until those
+// results have been mirrored.
 func pendingLogStart(s pipeline.Snapshot, l *epoch.Log) int64 {
 	if s.SourceStart > max(s.PassedStart, l.Start) {
 		return s.SourceStart
@@ -22,18 +24,22 @@ func pendingLogStart(s pipeline.Snapshot, l *epoch.Log) int64 {
 	return 0
 }
 
-// PassStart allows the copy's log start to move up to start, the source's log start offset. It is called once the output that groups have
-// made of the deleted records has been mirrored.
+// PassStart allows the copy to drop its records below start, the source's log start offset. Applications may have read these records and
+// produced results to other topics. PassStart is called once those results have been mirrored, so that no application needs the records
+// after a failover.
 func (p *Partition) PassStart(start int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// In these two states, start comes from the last group sync, which has read it directly from the source.
+	// During a failover (stopping, caughtUp), the partition no longer fetches, so it can't learn the source's log start itself. The last
+	// group sync has just read start from the source, so the pipeline takes that value over.
 	p.pipe.AllowStart(start, is[stopping](p.state) || is[caughtUp](p.state))
 }
 
 // maySkipToStart reports whether mirroring may start over at the source's log start, after retention has moved that start beyond the next
-// offset to copy. Starting over drops all records of the copy. So it must wait until the output that groups have made of these records has
-// been mirrored. The partition copies nothing meanwhile, so the wait ends after [groups.StuckLimit].
+// offset to copy. Starting over drops all records of the copy.
+//
+// Applications may have produced results from these records, and would need the records again if a failover lost the results. So the
+// partition waits until the results have been mirrored. It copies nothing meanwhile, so it waits at most [groups.StuckLimit].
 func (p *running) maySkipToStart(a *pipeline.EndCheck, start int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -94,15 +94,16 @@ func (p *Partition) dependsOnSource() bool {
 	return is[running](p.state) || is[recovering](p.state) || is[uleRecovery](p.state)
 }
 
-// epochNeedsRaise reports whether the leader epoch that clients see must be raised, because the source's leader epoch sle has come too
-// close to it. pe is the destination's leader epoch.
+// epochNeedsRaise reports whether the leader epoch that clients see on the destination must be raised. That epoch must stay a safe margin
+// above the source's, because mirrored records carry the source's epochs. sle is the source's leader epoch, and pe is the destination
+// broker's.
 func (p *Partition) epochNeedsRaise(sle int32, l *epoch.Log, pe int32) bool {
 	return sle+p.eng.frontEpochRaise.Load()+p.epochHeadroom() > l.Shown(pe)-p.eng.Tuning.fencingMargin()
 }
 
-// epochHeadroom returns how far above the source's leader epoch the epoch that clients see is kept during mirroring. With this headroom, a
-// failover need not raise the epoch. The headroom applies if the mirror has a front, or follows the switches of another Lockstep
-// installation.
+// epochHeadroom returns an extra amount by which the destination's leader epoch, as clients see it, exceeds the source's during mirroring.
+// With this headroom, a failover need not raise the epoch. The result is 0 unless the mirror's clients can be switched, by a front of this
+// or another Lockstep installation.
 func (p *Partition) epochHeadroom() int32 {
 	if p.eng.Tuning.Fronted || p.eng.store.ClientLocation(p.eng.Mirror).Known {
 		return p.eng.Tuning.BumpStep

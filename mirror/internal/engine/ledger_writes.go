@@ -24,8 +24,8 @@ func (p *Partition) rememberWrite(r *ledger.PartitionState) {
 	p.unconfirmed = append(p.unconfirmed, r)
 }
 
-// hasForeignEntry reports whether the ledger has a newer state of the partition that this instance has not tried to write. Another instance
-// must then have taken the partition over, and the state in memory is outdated (M20). The caller holds mu.
+// hasForeignEntry reports whether somebody else has written a newer state of the partition to the ledger. Another instance must then have
+// taken the partition over, and the state in memory is outdated (M20). The caller holds mu.
 func (p *Partition) hasForeignEntry() bool {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if p.rec == nil || s == nil || s.Record == nil {
@@ -46,9 +46,9 @@ func (p *Partition) hasForeignEntry() bool {
 	return true
 }
 
-// superseded reports whether another instance has taken the partition over, so that this instance must give the partition up. It returns
-// false for a partition that is paused, not selected by the mirror, or closed. Another mirror may rightly have written the ledger entry of
-// such a partition.
+// superseded reports whether another instance has taken the partition over, so that this instance must give it up. The sign of that is a
+// ledger entry that somebody else has written. The sign is ignored if the partition is paused, closed or not selected by the mirror,
+// because such a partition may simply have passed to another mirror.
 func (p *Partition) superseded() bool {
 	inCharge := !is[idle](p.state) && !is[closed](p.state) && !p.unselected
 	return inCharge && p.hasForeignEntry()
@@ -70,7 +70,8 @@ func (p *Partition) put(ctx context.Context, change func(*ledger.PartitionState)
 	return p.putWith(ctx, p.eng.Store.Put, change)
 }
 
-// putWith is like put, but calls store to write the entry.
+// putWith applies change to a copy of the partition's state, and writes the result to the ledger by calling store. Otherwise it behaves
+// like [Partition.put].
 func (p *Partition) putWith(
 	ctx context.Context,
 	store func(context.Context, *ledger.PartitionState) error,
@@ -89,11 +90,12 @@ func (p *Partition) putWith(
 	}
 	next := base.Next()
 	change(next)
-	// Plain says that the topic was uncompacted for some time, during which nobody checked for hidden batches. The log cleaner could keep
-	// hidden batches in place of visible records, so such a log is rebuilt once the topic is compacted.
+	// Update the flag Plain, which means that the log may contain hidden batches that nobody has checked for. Only compacted topics are
+	// checked, so the flag is set while the topic is not compacted. If a topic with the flag becomes compacted, its log is copied again,
+	// because the log cleaner could keep hidden batches in place of visible records.
 	//
-	// A log that is still one unbroken range of mirrored batches (one span) has no hidden batches. Plain is then cleared, which avoids the
-	// rebuild. Each later span is checked when it is opened.
+	// A compacted log that is still one unbroken range of mirrored batches has no hidden batches, so the flag is cleared. The check for
+	// hidden batches then runs whenever a further range begins.
 	inFirstGeneration := base.State == epoch.StateMirroring && len(base.Log.Spans) <= 1
 	next.Plain = !p.compacted || (next.Plain && !inFirstGeneration)
 	if !next.State.Valid() {
@@ -121,8 +123,8 @@ func (p *Partition) setLedgerState(rec *ledger.PartitionState) {
 	p.pipe.SetLedgerEntry(rec, p.shared)
 }
 
-// putOnLatest is like put, but first loads the newest entry from the ledger. It is for changes that depend on neither the log nor the
-// state.
+// putOnLatest loads the partition's newest entry from the ledger, applies change to it, and writes it back. Use it only for a change that
+// is right whatever the entry contains, such as storing an error.
 func (p *Partition) putOnLatest(ctx context.Context, change func(*ledger.PartitionState)) error {
 	p.mu.Lock()
 	if !p.hasForeignEntry() {
@@ -132,11 +134,11 @@ func (p *Partition) putOnLatest(ctx context.Context, change func(*ledger.Partiti
 	return p.put(ctx, change)
 }
 
-// reload loads the partition's newest entry from the ledger into p.rec. A newer entry can come from a write with an unknown outcome, from
-// the mirror's manager, or from another instance.
+// reload loads the partition's newest entry from the ledger into p.rec. A newer entry can come from another instance, from the mirror's
+// manager, or from a write that returned an error but was stored.
 //
-// moved reports that the log or the state has changed. A running partition then goes into recovery, and the caller must not write anything
-// that it has computed from the old entry. The caller holds mu.
+// The result is true if the entry has a different log or state. The caller must then not write anything that it has computed from the old
+// entry. If the partition is copying, it halts and reads the end of its log again. The caller holds mu.
 func (p *Partition) reload() (moved bool) {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Record == nil || s.Record.StateEpoch <= p.rec.StateEpoch {
@@ -144,7 +146,9 @@ func (p *Partition) reload() (moved bool) {
 	}
 	was := p.rec
 	p.rec = s.Record
-	defer p.setLedgerState(s.Record) // Update the pipeline last, because it must be halted before it sees a changed log.
+	// The code below halts the pipeline if the log has changed. The pipeline must get the new entry only after that, so the call is
+	// deferred.
+	defer p.setLedgerState(s.Record)
 	if is[running](p.state) {
 		p.failIfRecreated()
 	}
@@ -161,9 +165,11 @@ func (p *Partition) reload() (moved bool) {
 	return true
 }
 
-// sameLogAndState reports whether two ledger entries of a partition, was and now, have the same state and the same logs. Lineage is the id
-// of the log's history. Shadow is the replacement log while a compacted log is copied again. Pairs say up to where the log agrees with
-// other clusters' logs.
+// sameLogAndState reports whether two ledger entries of a partition agree in all of these:
+//   - the state, such as MIRRORING
+//   - the description of the log, and the id of its history (Lineage)
+//   - the new copy of a compacted log, if one is being written (Shadow)
+//   - the offsets and epochs at which earlier failovers ended mirroring (Pairs)
 func sameLogAndState(was *ledger.PartitionState, now *ledger.Partition) bool {
 	return was.State == now.Record.State &&
 		was.Lineage == now.Record.Lineage &&
@@ -179,18 +185,17 @@ func genOf(l *epoch.Log) int16 {
 	return l.Open().Gen
 }
 
-// usableCheckpoint returns the partition's checkpoint in the ledger. It returns nil unless the checkpoint has the same lineage, the id of
-// the log's history, as rec.
+// usableCheckpoint returns the ledger's checkpoint of the partition, which says how far the partition is copied. It returns nil if there is
+// none, or if the checkpoint belongs to another history of the log than rec does.
 func (p *Partition) usableCheckpoint(rec *ledger.PartitionState) *ledger.Checkpoint {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if s == nil || s.Checkpoint == nil || s.Checkpoint.Lineage != rec.Lineage {
 		return nil
 	}
 	cp, l := s.Checkpoint, &rec.Log
-	// Mirrored batches carry a generation number, and the checkpoint names the generation that was current when it was taken. If that
-	// generation had no batch, a recovery has replaced it with a newer one. The checkpoint's position is still valid unless the log was
-	// truncated, so the checkpoint is applied to the newer generation. The position is thus not lost if an instance dies before it writes
-	// its own checkpoint.
+	// The ledger divides the log into numbered ranges (generations), and the checkpoint names the range that was current. If that range
+	// stayed empty, a newer range may have replaced it. Unless the log was truncated, the checkpoint's position is still right, so apply it
+	// to the newer range. Otherwise the position would be lost if an instance died before writing its own checkpoint.
 	if l.Open() != nil && !l.HasGeneration(cp.Under) && cp.Stands(rec) {
 		cp = new(*cp) // a copy, because cp is shared with the instance's copy of the ledger
 		cp.Under = l.Open().Gen

@@ -8,10 +8,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
 )
 
-// The proxy derives a log's start offset from the first visible record. If a log has lost all of its visible records, the next record may
-// follow a hole. The start would then jump over the hole, although nothing was deleted. So when a log is found to be empty, its start is
-// pinned with a note in the ledger. LOG_ALIGNMENT does this for a log that clients have written to. The task that watches retention does it
-// for a log that is being mirrored.
+// The proxy derives a log's start offset from the first visible record. If retention has deleted all records, and the next record follows a
+// hole, the start would jump over that hole. Clients would then see a higher log start, although nothing more was deleted. So when a log is
+// found to be empty, its start is stored (pinned) in a ledger note. LOG_ALIGNMENT does this for a log that clients have written to. The
+// task that watches retention does it for a log that is being mirrored.
 
 // PinLogStart returns a ledger note that keeps the start of an empty log, as clients see it, at or below offset. physical is the broker's
 // log start offset. It returns nil if the ledger already has such a note for that broker offset, or has a note that can't be read and so
@@ -28,9 +28,10 @@ func PinLogStart(v *ledger.View, r *ledger.PartitionState, offset, physical int6
 func (p *aligning) pinStartIfEmptied(ctx context.Context, l *epoch.Log, physical, t int64) error {
 	switch s := l.Open(); {
 	case p.eng.fills == nil:
-		return nil // The log start can't be stored, because the engine gets its writer for ledger notes only with [FillOptions].
+		// The log start can't be stored. The ledger writer for that is part of the optional [FillOptions], which this engine lacks.
+		return nil
 	case s == nil || s.Kind != epoch.Native:
-		// The log doesn't end with clients' writes. The start of a mirrored log is pinned by the task that watches retention.
+		// The log is new, or its last part was mirrored. For a mirrored log, the task that watches retention stores the start instead.
 		return nil
 	case physical <= l.Spans[0].PStart:
 		return nil // The broker has deleted nothing, so the first record still shows the start.

@@ -108,8 +108,8 @@ type Cluster struct {
 	Topics  map[string]*TopicMeta
 	// TopicErrors holds the topics for which the cluster returned an error. The previous metadata of these topics stays in use.
 	TopicErrors map[string]error
-	// Only lists the requested topics if the snapshot is partial. All other topics then keep their previous metadata. Only is nil in a full
-	// snapshot.
+	// Only is the set of topics that a partial snapshot covers. All other topics keep their previous metadata. In a full snapshot, the set
+	// is nil.
 	Only map[string]bool
 }
 

@@ -254,8 +254,8 @@ func collectLag(ch chan<- prometheus.Metric, k MirrorPartition, l Lag, failed bo
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, k.Mirror, k.Topic, itoa(k.Partition))
 	}
-	// While the lag is unknown, the last value above 0 is still reported, so that an alert on the lag doesn't end when the source goes
-	// down.
+	// While the lag is unknown, its last known value is reported, so that an alert doesn't end when the source goes down. If that value is
+	// 0, NaN is reported instead, because the copy may no longer be caught up.
 	lag := func(n int64) float64 {
 		if l.Unknown && n == 0 {
 			return math.NaN()

@@ -45,8 +45,8 @@ type Partition struct {
 	activity   *active.Entry[*Partition]
 	filling    fillState // changed only by the partition's goroutine
 	started    bool      // loadState was called; used only by the partition's goroutine
-	// keepsStart says that the source has moved its log start by deleting the records of many topics at once. The copy's log start must
-	// then not follow, not even at a failover.
+	// keepsStart says that the copy must keep its old records, even at a failover, although the source has deleted them. It is set when the
+	// source has emptied many topics at once, which is treated as a disaster.
 	keepsStart atomic.Bool
 
 	mu sync.Mutex // guards all that follows
@@ -61,11 +61,11 @@ type Partition struct {
 	// shared is the in-memory state that the mirror shares with this instance's proxy, such as the current end of the log.
 	shared      *ledger.LocalState
 	unconfirmed []*ledger.PartitionState // unconfirmed holds the ledger writes since rec that returned an error, but may have been stored.
-	// transitionFrom is the ledger state in which the current transition began. rec has a later state if a write with an unknown outcome
-	// was stored after all.
+	// transitionFrom is the state, such as MIRRORING, that the partition is leaving. It is empty unless a change of state is under way. rec
+	// may already have the next state, if a ledger write returned an error but was stored.
 	transitionFrom ledger.State
 	saved          ledger.Checkpoint // the checkpoint that was last returned for writing
-	// takeover is this instance's announcement, in the zero-loss journal, that it now mirrors the partition.
+	// takeover is for zero_loss. It records that this instance has told the fronts that it now mirrors the partition.
 	takeover  journalTakeover
 	reminder  *time.Timer // the timer of markChangedAfter
 	lastAudit auditSnapshot
@@ -120,8 +120,8 @@ func (p *Partition) Idle() bool { return p.unselected }
 // Compacted reports whether the destination topic's cleanup.policy contains compact.
 func (p *Partition) Compacted() bool { return p.compacted }
 
-// failureCounts counts a partition's failures since the last success, separately for each cause, to compute the backoff. A new cause, such
-// as at the end of an outage, is thus retried soon. Two alternating causes can't reset each other's backoff.
+// failureCounts counts a partition's failures since the last success, to compute the backoff. Each cause has its own count. So when the
+// error changes, the next retry comes soon, and two alternating errors can't reset each other's backoff.
 type failureCounts map[string]int
 
 // add counts a failure, and returns the number of earlier failures with the same cause.
@@ -182,8 +182,9 @@ func (p *Partition) run(ctx context.Context) {
 			}
 			if errors.As(err, &f) {
 				p.mu.Lock()
-				// If the pipeline already has an error, this loop must pause before its next round. A command has priority over entering
-				// FAILED, so a failing command would otherwise be retried without any backoff.
+				// Give the error to the pipeline, so that the next round enters FAILED without a pause. If the pipeline has an error
+				// already, pause instead. An operator's command runs before FAILED is entered, so a command that keeps failing would
+				// otherwise be retried without any backoff.
 				failing := p.mayFail() && p.pipe.Needs().Err == nil
 				if failing {
 					p.pipe.Fail(f)
@@ -229,8 +230,8 @@ func (p *Partition) loadState() bool {
 		err = fmt.Errorf("the ledger's entry %s says %s, and has no log", snap.Record.Key(), snap.Record.State)
 	}
 	if err != nil {
-		// The partition writes nothing to the ledger. If the entry is repaired, the partition reads it the next time it is added to an
-		// engine.
+		// Show the partition as FAILED, but leave the unusable ledger entry untouched. If somebody repairs the entry, it is read the next
+		// time that an instance starts to run the partition.
 		p.state = &failed{Partition: p}
 		p.pipe.SetLedgerEntry(nil, p.shared)
 		p.pipe.SetError(err.Error(), true)
@@ -249,8 +250,9 @@ func (p *Partition) CheckLedger() {
 	if p.rec != nil && p.needsWaking() {
 		p.task.Wake()
 	}
-	// A switch stores a failover command for every partition in advance. Such a command must not mark an inactive partition as changed.
-	// Otherwise all tasks that process changed partitions would still be busy while the switch makes clients wait.
+	// Mark the partition for the periodic tasks, which visit only marked partitions. Skip that if the partition has no work, and has only
+	// got the failover command that a switch stores in advance. Every partition gets that command, so the tasks would otherwise still be
+	// busy while the switch makes clients wait.
 	if _, inactive := p.activity.Idle(); !inactive || p.isPending() || !p.hasPreparedFailover() {
 		p.updatePending()
 	}
@@ -270,7 +272,7 @@ func (p *Partition) needsWaking() bool {
 		// Another instance has written the partition's state to the ledger, so this instance must give the partition up (M20).
 		return true
 	case p.resuspendDue():
-		return true // The compacted log is being copied again, and the configs that suspend the log cleaner must be set again.
+		return true // It is time to renew the configs that suspend the log cleaner, in case somebody has reverted them.
 	case p.pipe.Needs().Chore != nil:
 		return true // The pipeline has I/O for the goroutine to do, such as writing the spool.
 	}
@@ -294,8 +296,9 @@ func (p *Partition) buildCheckpoint(s pipeline.Snapshot, final, clean bool) (cp 
 	if p.rec == nil || p.rec.Work().Open() == nil || p.shared == nil {
 		return cp, false
 	}
-	// The pipeline's tail is the last write that the broker has acknowledged. The log is known to end at the tail while batches are being
-	// copied. It is also known after an orderly halt: for a pause, for a switch (caughtUp), or when the partition is removed.
+	// A checkpoint stores the end of the last write that the broker has acknowledged (Tail). That value is reliable while the pipeline
+	// runs, because the pipeline checks every Produce response. It is also reliable after an orderly halt: for a pause, for a switch
+	// (caughtUp), or when the partition is removed.
 	paused := is[idle](p.state) && p.tailKnown && p.rec.State == epoch.StatePaused
 	resting := paused || is[caughtUp](p.state)
 	closedCleanly := final && is[closed](p.state) && clean
@@ -303,13 +306,14 @@ func (p *Partition) buildCheckpoint(s pipeline.Snapshot, final, clean bool) (cp 
 	case !s.Running && !resting && !closedCleanly:
 		return cp, false // The pipeline has halted, and the log may not end at its tail.
 	case s.Uninspected != nil:
-		// Another writer's batches in this compacted log have not been inspected yet. An instance that takes the partition over would read
-		// from the checkpoint on, and miss these batches. The log cleaner could then keep them in place of mirrored records (H1).
+		// Somebody else has written to this compacted log. The log cleaner could keep these batches in place of mirrored records with the
+		// same keys (H1), and that has not been checked yet. After a checkpoint, the next instance would search only from there on, and
+		// miss the batches.
 		return cp, false
 	case p.uncopiedEnd > s.Tail.Position && !p.rebuilding():
-		// Up to p.uncopiedEnd, the log has hidden copies of records that the mirror has yet to write again. An instance that takes the
-		// partition over would conclude from a checkpoint that the records have been written again (H1). While the log is being rebuilt, a
-		// checkpoint is safe, because that instance would inspect the whole rebuilt log.
+		// The compacted log has hidden batches, which are harmless only once mirroring has reached p.uncopiedEnd (H1). The next instance
+		// searches for hidden batches only after the checkpoint, so it would miss them. While the log is being copied again, a checkpoint
+		// is safe, because that instance then searches the whole new copy.
 		return cp, false
 	}
 	cp = ledger.Checkpoint{
@@ -323,13 +327,15 @@ func (p *Partition) buildCheckpoint(s pipeline.Snapshot, final, clean bool) (cp 
 		cp.EndShown = max(cp.EndShown, p.rec.Shadow.Target)
 	}
 	if s.MaxVisible < 0 {
-		// The source's end counts as unknown, because consumers may have read beyond the end that the source last reported.
+		// The source has not responded yet, so there is no known limit to what consumers have read there. Store the source's end as
+		// unknown.
 		cp.SourceEnd = -1
 	}
 	return cp, true
 }
 
-// checkpointOf is like checkpoint, but uses the pipeline snapshot s. The caller holds mu.
+// checkpointOf returns the ledger entry that says how far the partition is copied, according to the pipeline snapshot s.
+// [Partition.checkpoint] explains the other parameters and ok. The caller holds mu.
 func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	cp, ok = p.buildCheckpoint(s, final, clean)
 	if !ok {
@@ -345,7 +351,7 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	case s.DurableAsOf.IsZero():
 		cp.CaughtUp = p.saved.CaughtUp // This instance doesn't know yet when the copy was caught up.
 	case s.DurableAsOf.Sub(p.saved.CaughtUp) < p.tombstoneRetention/24 && !p.saved.CaughtUp.IsZero():
-		// Compared with the tombstones' retention, the time has advanced too little to justify a ledger write.
+		// Keep the stored CaughtUp. It has advanced by only a small fraction of delete.retention.ms, which is not worth a ledger write.
 		cp.CaughtUp = p.saved.CaughtUp
 	default:
 		cp.CaughtUp = s.DurableAsOf
@@ -366,9 +372,9 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	return cp, true
 }
 
-// storedCaughtUp returns when the copy was last caught up, according to the checkpoint in the ledger. It returns zero unless the log has
-// only grown between that checkpoint and cp. An instance that has not reached the source yet uses the result, so that it doesn't erase the
-// time that an earlier instance has measured. The caller holds mu.
+// storedCaughtUp returns the time at which the copy was last caught up, as stored in the ledger. cp is the checkpoint that is about to
+// overwrite that time. An instance that has not reached the source yet has no time of its own, and puts the result into cp. If the log has
+// lost records or is being copied again, the stored time is invalid, and the result is zero. The caller holds mu.
 func (p *Partition) storedCaughtUp(cp ledger.Checkpoint) time.Time {
 	old := p.usableCheckpoint(p.rec)
 	switch {
@@ -454,7 +460,8 @@ func (p *Partition) Status() Status {
 	return s
 }
 
-// Appended returns how many bytes and offsets this partition has appended.
+// Appended returns how much this instance has copied to the destination since it began to run the partition, in bytes and in source
+// offsets.
 func (p *Partition) Appended() (bytes, offsets int64) {
 	s := p.pipe.Snapshot()
 	return s.Bytes, s.Records

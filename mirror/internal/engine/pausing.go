@@ -16,7 +16,7 @@ type pausing struct {
 
 func (p *pausing) next() job { return p.step }
 
-// step waits for the write in flight, and then writes PAUSED.
+// step waits until no Produce request is in flight, and then stores the state PAUSED in the ledger.
 func (p *pausing) step(ctx context.Context) error {
 	if !p.awaitInFlight(ctx, p.since) {
 		return nil

@@ -32,13 +32,14 @@ func (p *recovering) next() job { return p.step }
 // before mirroring resumes, such as truncating, emptying or rebuilding it.
 type recoveryRequest struct {
 	why string
-	// force gives further batches a new generation number, even if nothing seems to have changed. That hides delayed writes.
+	// force makes sure that any of the mirror's earlier writes that still arrive stay hidden from clients. The partition then begins a new
+	// range of the log in the ledger, even if nothing seems to have changed.
 	force         bool
 	hasTruncation bool // truncateAt is set
-	// truncateAt is the highest source offset at which mirroring may continue. Any visible records above it belong to the same history as
-	// the source's records.
+	// truncateAt is the highest source offset at which mirroring may continue. The log is truncated at this offset if it reaches further.
 	truncateAt int64
-	hasRestart bool // start over with an empty log at the source offset restart
+	// hasRestart says that the log is emptied, and that mirroring starts over. The field restart then holds the source offset to begin at.
+	hasRestart bool
 	restart    int64
 	ule        bool // visible records are truncated, which requires the state ULE_RECOVERY
 	// lowerStart says that the source has records at truncateAt. If the log start that clients see is higher, it is lowered to that offset.
@@ -100,7 +101,9 @@ func (p *recovering) step(ctx context.Context) error {
 		}
 	}
 	if r.hasTruncation || r.hasRestart || r.rebuild != nil {
-		r.recopy = nil // Drop the request to copy the log again. The partition repeats that request after this recovery.
+		// The log is about to change, so drop the request to copy it again with a larger fill. If that is still needed afterwards,
+		// checkRoom will notice.
+		r.recopy = nil
 	}
 	if r.recopy != nil && r.recopy.emptied {
 		if done, err := p.fillForRecopy(ctx, r, rec); !done {
@@ -132,9 +135,9 @@ func (p *recovering) step(ctx context.Context) error {
 		p.rebuildIfNewlyCompacted(r, rec)
 		var anchor *epoch.Checkpoint
 		got, anchor, err = p.findLastVisible(ctx, c, l, dst, ph, cp, m)
-		// The log cleaner would keep a hidden record in place of an earlier visible record with the same key (H1). If this instance has not
-		// copied the partition yet (!m.Known), earlier instances may have left hidden batches, so the log is searched for them. The search
-		// is unnecessary if the log is about to be emptied.
+		// Search a compacted log for hidden batches, because the log cleaner would keep them in place of visible records with the same keys
+		// (H1). If any endanger such records, nextLog has the log copied again. The search is needed only if this instance inherits the log
+		// from another instance, and is not about to empty it.
 		inheritsLog := !m.Known && !r.hasRestart
 		if err == nil && p.compacted && inheritsLog {
 			err = p.findInheritedHidden(ctx, c, l, dst, ph, cp, &got)
@@ -164,8 +167,9 @@ func (p *recovering) step(ctx context.Context) error {
 	}
 
 	if !r.hasTruncation && !r.hasRestart && r.rebuild == nil {
-		// Batches that the destination has acknowledged under a new leader epoch are hidden, and the source may no longer be available to
-		// send them again. So they are read from the destination's log and written again (H31).
+		// Clients see a mirrored batch only if the broker has appended it under the leader epoch stored in the ledger. Batches that were
+		// acknowledged under a newer epoch are thus hidden. The source may be lost, so read these batches from the destination's log and
+		// write them again (H31).
 		rewritten, err := p.rewriteStranded(ctx, &p.stranded, rec, epochrewrite.LogState{
 			Log:        l,
 			Leader:     dst,
@@ -186,8 +190,8 @@ func (p *recovering) step(ctx context.Context) error {
 	// fresh says that further batches get a new generation number, which hides delayed writes and truncated records.
 	fresh := genOf(next) != genOf(l)
 	state := epoch.StateMirroring
-	// A truncation after an unclean leader election on the source leads to ULE_RECOVERY, which waits until all instances have read the
-	// truncation. That wait must not be skipped when the partition moves to another instance or fails.
+	// After an unclean leader election on the source, the state ULE_RECOVERY waits until all instances know that the copy was truncated.
+	// interrupted says that an error or a change of instance has cut this wait short. The partition must then wait again.
 	interrupted := rec.State == epoch.StateULERecovery || (rec.State == epoch.StateFailed && rec.Previous == epoch.StateULERecovery)
 	if r.ule || interrupted {
 		state = epoch.StateULERecovery
@@ -199,8 +203,8 @@ func (p *recovering) step(ctx context.Context) error {
 			p.slog.Info("new generation", "why", r.why, "gen", o.Gen, "v", o.VStart, "p", o.PStart, "epoch", o.PEpoch)
 		}
 		err := p.put(ctx, func(rec *ledger.PartitionState) {
-			// During the rebuild of a compacted log (Shadow is set), a truncation or a restart affects only the replacement log, and not
-			// the log that clients read.
+			// While a compacted log is being copied again (Shadow is set), only the new copy is truncated or emptied. The copy that clients
+			// read stays as it is.
 			renewsVisible := fresh && rec.Shadow == nil
 			truncated := renewsVisible && (r.hasTruncation || r.hasRestart)
 			restarted := renewsVisible && r.hasRestart
@@ -208,8 +212,9 @@ func (p *recovering) step(ctx context.Context) error {
 			if truncated {
 				rec.CutAt = rec.StateEpoch
 			}
-			// A rebuild or a restart copies a compacted log again. The time at which the copy begins is stored, because the source may
-			// remove tombstones before a slow copy has reached them. The deleted keys would then remain on the destination (M26).
+			// If a compacted log is copied again, store when that begins. The source may remove tombstones before a slow copy has reached
+			// them, and the deleted keys would then remain on the destination (M26). The stored time shows whether the copy has taken that
+			// long.
 			copiesAgain := r.rebuild != nil || (fresh && r.hasRestart)
 			if p.compacted && copiesAgain {
 				rec.CopyFrom = time.Now().UTC()
@@ -233,7 +238,8 @@ func (p *recovering) step(ctx context.Context) error {
 	}
 
 	if fresh && (r.hasTruncation || r.hasRestart) {
-		// Forget that clients may have seen offsets above the truncation.
+		// The log has been truncated or emptied, so its old end is no longer valid. Withdraw that end from this instance's proxy, and
+		// ignore the end stored in the ledger.
 		p.shared.Retract()
 		cp = nil
 	}
@@ -246,10 +252,11 @@ func (p *recovering) step(ctx context.Context) error {
 		done.TxnBuffer = pipeline.ParkTxnBuffer
 	}
 	p.mu.Lock()
-	// p.uncopiedEnd is the offset up to which records must still be mirrored, so that each hidden batch is followed by a visible copy (H1).
+	// The log cleaner keeps the latest record of each key, even a hidden one (H1). p.uncopiedEnd is the offset that mirroring must reach
+	// before visible records have superseded all hidden ones. In two cases, that no longer matters.
 	switch {
 	case fresh && r.hasRestart:
-		p.uncopiedEnd = 0 // The log starts over, so no visible record precedes the hidden batches any more.
+		p.uncopiedEnd = 0 // The log is emptied, so the hidden batches have no visible records left to displace.
 	case r.rebuild != nil && !r.rebuild.keep:
 		p.uncopiedEnd = 0 // The whole log is rebuilt, so all visible records will follow the hidden batches.
 	}
@@ -270,15 +277,17 @@ func (p *recovering) step(ctx context.Context) error {
 		defer p.mu.Unlock()
 		if is[recovering](p.state) {
 			p.slog.Info("state", "to", state, "v", t.VEnd)
-			// The checkpoint is not passed on, because its end offset was truncated. A consumer above the new end must get an out-of-range
-			// error, and must not be made to wait (H12).
+			// Leave out the checkpoint from the ledger, which has the log's end from before the truncation. The proxy makes consumers wait
+			// at offsets up to that end, but a consumer above the new end must get an out-of-range error (H12).
 			p.state = &uleRecovery{afterTruncation{p.Partition, &resumePoint{dst: dst, t: t}}}
 			p.shared.Retract()
 		}
 		return nil
 	}
 	p.resume(dst, fresh, t, cp)
-	if r.recopy != nil { // The pipeline had to be started once, so that it sees the empty log. A second recovery now fills the log.
+	if r.recopy != nil {
+		// The log has just been emptied to be copied again. Starting the pipeline above has updated it to the empty log. Now halt it again,
+		// so that the fill can run before any record is copied.
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.requestRecovery(recoveryRequest{why: "room", recopy: &recopyRequest{emptied: true, checkedEnd: ph.End}})
@@ -286,8 +295,9 @@ func (p *recovering) step(ctx context.Context) error {
 	return nil
 }
 
-// withNextLog returns the description of rec's log for the ledger, with the log next in place of l. It lowers the offsets that earlier
-// failovers have stored, so that they fit next. The second result is next, with a higher leader epoch for clients if necessary.
+// withNextLog builds the partition's new ledger entry after its log has changed. l describes the log before the change, and the parameter
+// next describes it afterwards. The offsets at which earlier failovers ended mirroring are lowered if they lie beyond a truncation. The
+// second result is the changed log, with the leader epoch that clients see raised if necessary.
 func (p *recovering) withNextLog(rec *ledger.PartitionState, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
 	b := epochstate.BookOf(rec, "")
 	if genOf(next) == genOf(l) {
@@ -325,8 +335,9 @@ func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *led
 	p.syncState() // the destination's leader may have changed again
 }
 
-// nextLog returns the log in which mirroring continues, and that log's end. If delayed writes or truncated records must be hidden, the
-// returned log has a new generation number for all batches after the last visible one. Otherwise nextLog returns l itself.
+// nextLog returns the description of the log with which mirroring continues, and the log's end. Usually that is l itself. If records must
+// be truncated, or an earlier write may still arrive, the result has a new range after the last visible batch. Clients see only the batches
+// that are written for that range, so the others stay hidden.
 func (p *recovering) nextLog(
 	ctx context.Context,
 	c *kconn.Conn,
@@ -416,8 +427,8 @@ func (p *recovering) nextLog(
 		return nil, t, fault.New(fault.Ledger, "%w", err)
 	}
 	n = n.WithLiveEnd(t.P)
-	// vs is the offset at which the new span, or range of the log, begins. It is at most truncateAt, and no higher than the start of any
-	// span that the truncation removes (H5).
+	// vs is the offset from which newly mirrored batches become visible. It is usually truncateAt. It is lower if the truncation has
+	// removed a whole range of the log that began below truncateAt (H5).
 	vs := n.Open().VStart
 	if r.lowerStart && vs < n.Start {
 		// The source has records at the truncation offset, and a higher log start would hide them.
@@ -432,16 +443,17 @@ func (p *recovering) nextLog(
 			return nil, t, err
 		}
 	} else if !r.hasTruncation {
-		// If the new span, or range of the log, replaces an empty span, it begins below truncateAt. Only transaction markers and aborted
-		// records lie in between. Mirroring still resumes at truncateAt, for three reasons (Z3):
-		//   - Consumers have passed the offsets in between.
-		//   - The spool continues after them.
-		//   - The source may no longer be available to send them again.
+		// The log's new range may have replaced an empty range and taken over its start, so vs may be below truncateAt. Only transaction
+		// markers and aborted records lie between the two. Mirroring still resumes at truncateAt, for three reasons (Z3):
+		//   - Consumers have already passed these offsets.
+		//   - The records in the spool begin after these offsets.
+		//   - The source may be lost, and unable to send these offsets again.
 		vs = truncateAt
 		n.Chain = l.Chain.Truncate(truncateAt)
 	}
 	t.Epoch = n.Chain.Newest()
-	// Mirroring never resumes below the source's log start. A fetch at the log start also returns a batch that begins below the start (F8).
+	// Mirroring never resumes below the source's log start. That loses nothing even if the log start lies inside a batch, because a fetch
+	// at that offset returns the whole batch (F8).
 	t.Position = max(vs, n.Start)
 	return n, t, nil
 }

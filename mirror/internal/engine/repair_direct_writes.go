@@ -28,18 +28,18 @@ import (
 // destination broker, which fetches the idle partitions at their end offsets. The responses list the partitions that have new records or a
 // new leader.
 //
-// The verdict counts only records that the mirror has not written. It ignores transaction markers and the mirror's own delayed writes,
-// because they contain no data that a client could lose. In a compacted log a delayed write matters too, because the log cleaner would keep
-// it in place of a visible record (H1).
+// The verdict reports a direct write only if the new batches contain a client's records. Transaction markers, and the mirror's own Produce
+// requests that arrive late, contain no data that a client could lose. In a compacted log, the partition still inspects such late batches,
+// because the log cleaner would keep them in place of visible records (H1).
 
 const (
 	// directPollInterval is how often each fetch session is polled, unless the mirror's refresh interval is shorter. The poll also detects
 	// a new leader, which may have lost the end of an idle log (F4b).
 	directPollInterval = 3 * time.Second
 	directTimeout      = 5 * time.Second // for the requests to one broker
-	// directTries is how often the engine tries to read another writer's batches. If all tries fail, the engine assumes that a client has
-	// bypassed the proxy. The tries last longer than a leader election, because the batches are usually harmless: just the marker of a
-	// transaction that a failback has ended.
+	// directTries is how many times the engine tries to read unexpected batches in the destination's log. If all tries fail, it reports
+	// that a client has bypassed the proxy. Such batches are usually harmless, such as the marker of a transaction that a failback has
+	// ended. So the tries outlast a leader election, to avoid a false alarm.
 	directTries = 3
 )
 
@@ -63,10 +63,12 @@ func (i *incidents) times() (direct, removed time.Time) {
 // directWatcher is the state of the loop in [Engine.WatchDirect]. The loop polls the destination's brokers about idle partitions, to detect
 // leader changes and writes that have bypassed Lockstep's proxy.
 type directWatcher struct {
-	*Engine   // any of the watched engines; they share their connections
-	cursors   map[*Engine]*active.Cursor
-	unwatched map[*Partition]struct{} // partitions that may be copying, and are in no fetch session
-	// read holds, for each partition, the range of other writers' batches after the last mirrored batch that has already been read.
+	// The loop can watch the partitions of several engines, which share their connections. It sends its requests through this engine.
+	*Engine
+	cursors map[*Engine]*active.Cursor
+	// unwatched holds the partitions that are in no fetch session. Each poll checks whether they have become idle, and can join one.
+	unwatched map[*Partition]struct{}
+	// read holds, for each partition, the offsets that the loop has already inspected beyond the last mirrored batch.
 	read      map[*Partition]pipeline.ForeignRange
 	unread    map[*Partition]unreadRange
 	sessionOf map[*Partition]*brokerSession
@@ -86,7 +88,7 @@ type brokerSession struct {
 }
 
 // WatchDirect polls the destination for leader changes and for writes that have bypassed the proxy, until ctx ends. refresh is the mirror's
-// refresh interval. The same fetch sessions also cover the engines in others, which share e's connections.
+// refresh interval. It watches the partitions of e and of any further engines given, which must share e's connections.
 func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, others ...*Engine) {
 	w := &directWatcher{
 		Engine:    e,
@@ -123,8 +125,8 @@ func (e *Engine) isDestBroker(addr string) bool {
 	return e.dest != nil && slices.Contains(slices.Collect(maps.Values(e.dest.Brokers)), addr)
 }
 
-// Unwatched returns the topics that have a partition in no fetch session of WatchDirect. For these topics, only a metadata poll can detect
-// a new leader on the destination.
+// Unwatched returns the topics for which the caller must poll the destination's metadata to notice a new leader. It leaves out a topic if
+// the Fetch requests of [Engine.WatchDirect] already cover all of its partitions.
 func (e *Engine) Unwatched() (topics []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -160,7 +162,8 @@ func (w *directWatcher) collectChanges() {
 // removed reports whether the partition's engine no longer runs it.
 func (p *Partition) removed() bool { return p.eng.Partition(p.topic, p.partition) != p }
 
-// release removes a partition from its fetch session, so that the next round checks the partition again.
+// release moves a partition from its fetch session to the set unwatched. The next poll then decides anew whether to fetch the partition,
+// and at which offset.
 func (w *directWatcher) release(p *Partition) {
 	w.unwatched[p] = struct{}{}
 	if b := w.sessionOf[p]; b != nil {
@@ -177,8 +180,8 @@ func (w *directWatcher) count(p *Partition, by int) {
 	addCount(p.eng.watched, p.topic, by)
 }
 
-// planRequests adds partitions to the next Fetch requests. It picks the partitions that are in no fetch session, and have appended nothing
-// after the time since.
+// planRequests chooses the partitions to add to the fetch sessions with the destination's brokers, in order to detect writes that bypass
+// the proxy. It chooses those that the mirror has not written to after the given time.
 func (w *directWatcher) planRequests(ctx context.Context, since time.Time) {
 	ctx, cancel := transit.WithTimeout(ctx, directTimeout)
 	defer cancel()
@@ -203,7 +206,9 @@ func (w *directWatcher) planRequests(ctx context.Context, since time.Time) {
 			continue // The partition has no leader on the destination.
 		}
 		if now.InFlight || !now.LastAppend.Before(since) {
-			continue // The partition is busy, so the responses to its own writes reveal other writers.
+			// The mirror is writing to the partition. The base offset in each Produce response shows whether somebody else has written too,
+			// so no fetch is needed.
+			continue
 		}
 		b := w.brokers[dst.Addr]
 		if b == nil {
@@ -211,7 +216,8 @@ func (w *directWatcher) planRequests(ctx context.Context, since time.Time) {
 			w.brokers[dst.Addr] = b
 		}
 		if planned[p.Key()] || b.watched[p.Key()] != nil {
-			// The partition is moving between two engines. The next round sees that the old engine has removed it.
+			// The partition is passing from one mirror to another, and is still watched for the old mirror. A later poll adds it for the
+			// new mirror.
 			continue
 		}
 		planned[p.Key()] = true
@@ -238,8 +244,9 @@ type unreadRange struct {
 	tries int
 }
 
-// inspectForeignRange reads the batches that another writer has appended to a partition, to find out whether they contain a client's
-// records. newest is the latest such range, and may be nil. It returns false if the next round must try again.
+// inspectForeignRange checks whether a client has written directly to the destination's partition. newest is the latest range of offsets in
+// which the mirror has found batches that it didn't expect, or nil. The function reads these batches and looks for a client's records. The
+// result is false if the read has failed and must be tried again.
 func (w *directWatcher) inspectForeignRange(ctx context.Context, p *Partition, dst conns.Leader, newest *pipeline.ForeignRange) bool {
 	u, due := w.unread[p]
 	delete(w.unread, p)
@@ -309,7 +316,8 @@ func (b *brokerSession) fetch(ctx context.Context, e *Engine, addr string) {
 	})
 }
 
-// handleResponse processes a broker's Fetch response. Partitions that are in no fetch session afterwards are covered by the metadata poll.
+// handleResponse processes a destination broker's Fetch response. It inspects the partitions that have new batches, and keeps the others in
+// the fetch session. For a partition that drops out of the session, only the regular Metadata requests can reveal a new leader.
 func (w *directWatcher) handleResponse(ctx context.Context, b *brokerSession) {
 	parts := b.parts
 	b.parts = nil
@@ -355,8 +363,8 @@ func (w *directWatcher) readNewBatches(ctx context.Context, p *Partition, from, 
 	if !ok {
 		read.From = from
 	}
-	// The mirror may have written another batch to the partition meanwhile. The read is then skipped, because the Produce response reveals
-	// the other writer too.
+	// If the mirror has meanwhile written another batch to the partition, there is no need to read the log now. The base offset in that
+	// Produce response has revealed the unexpected batches too.
 	if _, dst := p.leaders(); p.pipe.Snapshot().Expected == read.From && p.readForeign(ctx, dst, from, to) {
 		w.read[p] = pipeline.ForeignRange{From: read.From, To: to}
 		p.pipe.ReportForeignRange(dst, read.From, to)

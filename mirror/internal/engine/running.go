@@ -16,7 +16,9 @@ type running struct {
 	*Partition
 	// needsRaise says that the leader epoch that clients see must be raised, because the source's leader epoch has come close to it.
 	needsRaise bool
-	lacksRoom  bool // the fill has left too few spare offsets for the source's holes
+	// lacksRoom says that the destination broker's offsets have fallen behind the source's, because holes are not copied. With
+	// same_offsets, the log must then be filled further and copied again.
+	lacksRoom bool
 }
 
 // next returns the most urgent job of a running partition, or nil. The caller holds mu.
@@ -61,8 +63,9 @@ func (p *running) storeEpoch(ctx context.Context) error {
 		return nil
 	}
 	if end := p.pipe.Snapshot().Tail.VEnd; p.compacted && end < p.uncopiedEnd {
-		// The log has hidden batches whose records were to be mirrored again. But a new leader epoch begins below their end, so the source
-		// has lost these records. This is true even if the source now has only a transaction marker at these offsets.
+		// The compacted log has hidden batches that reach up to p.uncopiedEnd. Mirroring the same records would have made them harmless.
+		// But the source's next batch has a new leader epoch, so the source has lost these records, and they will never be mirrored. That
+		// holds even if the next batch is only a transaction marker.
 		p.slog.Warn("on this compacted topic hidden batches hold records that the source has lost, "+
 			"and compaction would keep them instead of mirrored ones",
 			"from", end, "to", p.uncopiedEnd)
@@ -107,7 +110,8 @@ func (p *Partition) withRaisedEpoch(l *epoch.Log, sle, pe int32) *epoch.Log {
 	return &n
 }
 
-// raiseEpoch raises the leader epoch that clients see, after metadata has shown a source epoch that no batch carries yet.
+// raiseEpoch raises the leader epoch that clients see on the destination, so that it stays above the source's. It is called when the
+// source's metadata shows a new leader epoch, before any batch with that epoch has been fetched.
 func (p *running) raiseEpoch(ctx context.Context) error {
 	p.mu.Lock()
 	l := p.rec.Work()

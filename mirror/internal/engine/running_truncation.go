@@ -21,11 +21,13 @@ func (p *running) checkSource(ctx context.Context) error {
 	t := now.Tail
 	l := p.rec.Work()
 	src := p.src
-	// The source may have deleted records that the copy still keeps because groups need them. These records can't be compared with the
-	// source's.
+	// The copy may still have records that the source has deleted, because its log start follows the source's with a delay. These records
+	// can't be compared with the source's.
 	deleted := min(now.SourceStart, t.Position)
 	p.mu.Unlock()
-	if a == nil { // The destination's leader has changed since this job was chosen (setDest), so a recovery comes first.
+	if a == nil {
+		// The check is no longer wanted, because the destination's leader has changed meanwhile. The partition must first read the end of
+		// its log again.
 		return nil
 	}
 	deleted = max(deleted, l.Start)
@@ -64,7 +66,8 @@ func (p *running) checkSource(ctx context.Context) error {
 	return p.applyTruncation(ctx, a, step, t, src.Epoch)
 }
 
-// queryTruncation sends the requests that x needs to the source, until x reaches a decision. It returns that decision.
+// queryTruncation finds out whether and where the copy must be truncated. x makes that decision, and names the offsets that it needs for
+// it. queryTruncation requests them from the source, and returns the decision.
 func (p *running) queryTruncation(ctx context.Context, c *kconn.Conn, x *epoch.Truncation, src conns.Leader) (epoch.TruncStep, error) {
 	for {
 		step := x.Next()
@@ -97,7 +100,8 @@ func (p *running) queryTruncation(ctx context.Context, c *kconn.Conn, x *epoch.T
 	}
 }
 
-// applyTruncation carries out the decision in step. sourceEpoch is the leader epoch of the source broker that responded.
+// applyTruncation acts on the result of comparing the copy with the source's log. The parameter step says whether to go on, to truncate the
+// copy, to start over or to fail. sourceEpoch is the leader epoch of the source broker that responded.
 func (p *running) applyTruncation(
 	ctx context.Context,
 	a *pipeline.EndCheck,
@@ -139,7 +143,8 @@ func (p *running) applyTruncation(
 			"they are hidden here too, and the compacted topic is rebuilt",
 			"from", step.T, "end", t.VEnd)
 		if p.rebuilding() {
-			// Only the replacement log starts over. finishRebuild checks the old log, which clients still read.
+			// The compacted log is already being copied again, so only that new copy starts over. Clients still read the previous copy,
+			// which finishRebuild will compare with the source.
 			return p.restartAtSource(ctx, a, recoveryRequest{why: "unclean_election", force: true})
 		}
 		return p.recoverIfPending(a, recoveryRequest{
@@ -166,8 +171,8 @@ func (p *running) applyTruncation(
 	return fault.New(fault.Ledger, "the source's answer can't be judged: step %d, %s", step.Do, step.Why)
 }
 
-// truncationError returns the error, with advice for the operator, for the case that the source has lost records and the copy may not be
-// truncated.
+// truncationError returns the error with which a partition fails if the source has lost records, and Lockstep is not allowed to truncate
+// the copy. The error includes advice for the operator.
 func (p *running) truncationError(step epoch.TruncStep) error {
 	if !step.NeedsULE {
 		return fault.NewPermanent(fault.Truncation, "%s", step.Why)
@@ -192,7 +197,8 @@ func (p *running) restartAtSource(ctx context.Context, a *pipeline.EndCheck, r r
 	})
 }
 
-// recoverIfPending starts the recovery r, unless the pipeline no longer waits for the check a.
+// recoverIfPending halts copying and has the log changed as r describes. r is the result of comparing the copy with the source, and a is
+// the pipeline's request for that comparison. If the pipeline has withdrawn its request meanwhile, nothing happens.
 func (p *running) recoverIfPending(a *pipeline.EndCheck, r recoveryRequest) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

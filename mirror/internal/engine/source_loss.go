@@ -20,9 +20,9 @@ import (
 // acceptLossTTL is how long an operator's permission to follow such a loss is valid.
 const acceptLossTTL = 10 * time.Minute
 
-// isMassTruncation reports whether a truncation removes a whole log, or most of a long log. That is more than a normal unclean leader
-// election removes, in which the new leader was merely lagging. visible is the number of offsets in the log, and lost is the number that
-// the truncation removes. The minimum values keep an ordinary election on a short log from failing the partition.
+// isMassTruncation reports whether a truncation removes a whole log, or most of a long log. Such a truncation makes the partition FAILED,
+// because a normal unclean leader election loses less. Very short logs are exempt, because even a normal election can empty them. visible
+// is the number of offsets in the log, and lost is the number that the truncation removes.
 func isMassTruncation(lost, visible int64) bool {
 	wholeLog := lost >= visible && lost >= 10
 	mostOfLongLog := 2*lost > visible && lost >= 10_000
@@ -50,8 +50,8 @@ func (p *Partition) massLossError(what, first string) error {
 
 // checkTruncation returns an error if step would truncate much of a log whose visible offsets go from start to end.
 func (p *Partition) checkTruncation(step epoch.TruncStep, start, end int64) error {
-	// TruncULE truncates records after an unclean leader election, and TruncShadow does so by rebuilding a compacted log. NeedsULE marks
-	// such a truncation that the mirror's settings forbid.
+	// TruncULE truncates records after an unclean leader election, and TruncShadow does so by copying a compacted log again. NeedsULE means
+	// that one of the two is needed, but is forbidden by the mirror's settings.
 	hidesVisible := step.Do == epoch.TruncULE || step.Do == epoch.TruncShadow || step.NeedsULE
 	switch {
 	case !hidesVisible:
@@ -68,8 +68,10 @@ func (p *Partition) checkTruncation(step epoch.TruncStep, start, end int64) erro
 	return p.massLossError(fmt.Sprintf("it lacks the records from offset %d on, as after the loss of a disk", max(step.T, start)), first)
 }
 
-// checkStartMove returns an error if the start of l must not move up to the offset to, or if the check itself fails. end is the end offset
-// of l. Only a move that would hide most of the log's records is checked.
+// checkStartMove checks whether the copy's log start may follow the source's. It returns an error if the source has emptied many topics at
+// once, or if the query for that fails. The query is made only if the move would hide most of the copy's records.
+//
+// l describes the copy's log, and end is its end offset. The last parameter is the new log start.
 func (p *Partition) checkStartMove(ctx context.Context, l *epoch.Log, end, to int64) (err error) {
 	start := epochstate.VisibleStart(l)
 	massDeleted := false

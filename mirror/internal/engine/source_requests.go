@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 )
 
-// A partition can apply a failover command only between two steps, so a step must not wait for a lost source. Steps therefore send their
-// requests to the source through these functions, which cancel the request when an operator declares the source lost.
+// withSource calls f with a connection to the source's leader, and cancels f's context if an operator declares the source lost. A
+// partition's goroutine must not stay blocked on a lost source, because it could then not apply the failover command.
 
 func (p *Partition) withSource(ctx context.Context, src conns.Leader, f func(context.Context, *kconn.Conn) error) error {
 	ctx, done := p.eng.SourceContext(ctx)

@@ -8,24 +8,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// A partition is in one state at a time. Each state is a type that holds its own data, and enters the next state itself:
+// A partition is in one state at a time. Each state is a type that holds its own data, and enters the next state itself. This list shows
+// each type, with the state that the ledger has meanwhile in brackets:
+//   - aligning (LOG_ALIGNMENT) leads to running or recovering.
+//   - recovering (MIRRORING) leads to running or uleRecovery.
+//   - uleRecovery (ULE_RECOVERY) leads to running or recovering.
+//   - running (MIRRORING or EPOCH_FENCING) leads to recovering, uleRecovery, pausing or caughtUp.
+//   - caughtUp (MIRRORING) leads to stopping or recovering.
+//   - pausing (PAUSING) leads to idle.
+//   - idle (PAUSED) leads to recovering.
+//   - stopping (STOPPING) leads to stopped.
+//   - stopped (STOPPED) leads to aligning.
+//   - failed (FAILED) leads back to the previous state.
+//   - closed is final, and is entered when the partition passes to another instance.
 //
-//	state        in the ledger             leads to
-//	aligning     LOG_ALIGNMENT             running, recovering
-//	recovering   MIRRORING                 running, uleRecovery
-//	uleRecovery  ULE_RECOVERY              running, recovering
-//	running      MIRRORING, EPOCH_FENCING  recovering, uleRecovery, pausing, caughtUp
-//	caughtUp     MIRRORING                 stopping, recovering
-//	pausing      PAUSING                   idle
-//	idle         PAUSED                    recovering
-//	stopping     STOPPING                  stopped
-//	stopped      STOPPED                   aligning
-//	failed       FAILED                    the state before
+// A failover command (command.go) leads from any state to stopping. A state is written to the ledger before its work begins, so the next
+// instance that mirrors the partition enters the same state and repeats the work.
 //
-// A failover command (command.go) leads from any state to stopping. Handing the partition over to another instance leads to closed. A state
-// is written to the ledger before its work begins, so the partition's next owner enters the same state and repeats the work.
-//
-// The pipeline copies batches only in the state running.
+// Batches are copied only in the state running.
 
 // state is one state in the state machine of a mirrored partition, such as copying, pausing or failing over. The current state decides
 // which job the partition's goroutine does next.
@@ -46,7 +46,9 @@ func is[S any](s state) bool {
 
 // idle is the state of a partition that has no work, because it is paused, or because the mirror doesn't select its topic now.
 type idle struct {
-	forFailback *stopped // the state in which a failback is checked; see asStopped
+	// forFailback is set if a failback is requested while the partition is idle. It keeps the progress of checking whether that failback
+	// can succeed.
+	forFailback *stopped
 }
 
 func (*idle) next() job { return nil }
@@ -79,8 +81,8 @@ func (p *Partition) syncState() pipeline.Snapshot {
 	return s
 }
 
-// requestRecovery sends a running partition into recovery, or merges r into the recovery that is under way. The outcome of a write in
-// flight then counts as unknown. The caller holds mu.
+// requestRecovery makes a partition halt its copying, read the end of the destination's log again, and change the log as r describes. If
+// that work is already under way, r is added to it. The outcome of a write in flight counts as unknown. The caller holds mu.
 func (p *Partition) requestRecovery(r recoveryRequest) {
 	if is[running](p.state) {
 		p.pipe.Abandon()
@@ -135,13 +137,13 @@ func (p *Partition) dueJob() job {
 	return needs.Chore
 }
 
-// enter puts the partition into the state that its ledger entry names. If a recovery follows, why is the cause that the metric
-// generations_total shows for it. The caller holds mu.
+// enter puts the partition into the state that its ledger entry names. The argument is a reason, such as "resume". It becomes the label
+// cause of the metric generations_total, if mirroring resumes with a new range of the log. The caller holds mu.
 func (p *Partition) enter(why string) {
 	if is[closed](p.state) {
 		return // The next instance that mirrors the partition will enter the state.
 	}
-	p.pipe.Halt() // the states stopping and pausing wait for the write in flight
+	p.pipe.Halt() // Halt doesn't wait for a write in flight. A failover or a pause waits for that write later.
 	copies := true
 	switch p.rec.State {
 	case epoch.StateStopped, epoch.StateStopping, epoch.StateFailed, epoch.StatePausing, epoch.StatePaused:
@@ -186,11 +188,12 @@ type waitState struct {
 	waitLogged bool // this wait has been logged
 }
 
-// waitLogDelay is how long a partition waits before the wait is logged. Short waits are normal, because every instance needs a moment to
-// read a ledger entry. The status shows a wait at once.
+// waitLogDelay is how long a partition must have waited for other instances, or for some condition, before that is logged. Short waits are
+// normal, because every instance needs a moment to read a ledger entry. The status shows a wait at once.
 const waitLogDelay = 2 * time.Second
 
-// waitFor returns true if ids is empty. Otherwise it stores ids as the reason for waiting, pauses for about d at most, and returns false.
+// waitFor reports whether the partition has nothing left to wait for. ids lists what is still missing: the ids of lagging instances, or
+// descriptions of conditions. If the list is not empty, waitFor shows it in the partition's status, and pauses for up to about d.
 func (p *Partition) waitFor(ctx context.Context, ids []string, d time.Duration) bool {
 	p.mu.Lock()
 	now := time.Now()

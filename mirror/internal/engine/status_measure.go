@@ -33,7 +33,8 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 	if h := p.probe.high; h.at.After(r.Heard) {
 		r.Heard = h.at
 		high = h.offset
-		// Only a fetch shows that a new leader has the same records at these offsets.
+		// This high watermark comes from a separate request, and doesn't show whether a new leader still has the records that were copied.
+		// So it is used only if a fetch has succeeded under the source's current leader epoch.
 		if s.Verified == p.src.Epoch {
 			meter.ObserveWatermark(h.offset, h.at, position)
 		}
@@ -75,7 +76,8 @@ func (p *Partition) measureAt(r *judged.Reading, s pipeline.Snapshot, meter *exp
 		r.Bytes = int64(float64(r.Records) * float64(s.Bytes) / float64(s.Records))
 	}
 	if r.Records == 0 && !r.Queued {
-		meter.SetWriteError(nil) // Clear the write error. A recovery may have found that the batch was written despite the error.
+		// The copy has all records, so clear the error of the last Produce request. That request may have been appended despite its error.
+		meter.SetWriteError(nil)
 	}
 }
 

@@ -36,8 +36,8 @@ func (p *Partition) enterStopped() {
 	p.shared.Retract()
 }
 
-// asStopped returns a state object of the type stopped, whose methods check a pending failback. It does so even if the partition is in
-// another state. The caller holds mu.
+// asStopped returns the object whose methods check whether a failback can succeed. That is normally the partition's current state, stopped.
+// If the partition is in another state, asStopped creates such an object. The caller holds mu.
 func (p *Partition) asStopped() *stopped {
 	switch s := p.state.(type) {
 	case *stopped:
@@ -64,9 +64,9 @@ func (p *stopped) next() job {
 	return nil
 }
 
-// checkAfterElection checks a STOPPED log after a leader election on the destination. The destination may have lost records below the
-// offset at which clients' writes began. A new such offset is then stored in the ledger (H4, F5). Clients get retriable errors until the
-// result of the check is in the ledger.
+// checkAfterElection checks a STOPPED log after a leader election on the destination. At the failover, the ledger stored the offset at
+// which clients' writes begin. If the new leader has lost records below that offset, the stored offset is corrected (H4, F5). Clients get
+// retriable errors until the result of the check is in the ledger.
 func (p *stopped) checkAfterElection(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
@@ -105,9 +105,9 @@ func (p *Partition) electionCheckDue() bool {
 	return hasLeader && p.dst.Epoch > p.rec.Checked && p.rec.Log.Open() != nil
 }
 
-// A failback first closes the topic to clients' writes. If the failback then fails, the topic stays closed until an operator fails it over
-// again. The partition therefore checks the failback while it is still STOPPED. It refuses a failback that can't succeed, and postpones a
-// failback whose outcome it can't predict yet. Clients are not affected in either case.
+// A failback first closes the topic to clients' writes. If an error followed, the topic would stay closed until an operator ran a failover.
+// So Lockstep checks a failback in advance, while the partition is still STOPPED. It refuses a failback that can't succeed, and postpones
+// one whose outcome it can't predict yet. Clients are not affected in either case.
 
 // beginsFailback reports whether applying cmd would take the partition out of STOPPED. If cmd is nil, the desired state in the ledger
 // decides. The caller holds mu.
@@ -223,10 +223,11 @@ func (p *stopped) detachRefusal(discard bool) string {
 	return s.FailbackRefusal(p.topic, p.partition, discard)
 }
 
-// mayDiscardLog reports whether a failback may truncate the whole log. The question arises if no failover has stored a point up to which
-// the two clusters' logs agree. Two conditions must be met:
-//   - One of the two logs is a copy of the other. The point is then missing only because the copy was empty at its failover.
-//   - The clients have left this cluster without the state FENCED, as in `switch --lost`.
+// mayDiscardLog reports whether a failback may hide all of this cluster's records, without --discard-local. A failback normally truncates
+// the log at the offset where the failover ended mirroring. But if the copy was still empty at the failover, no such offset was stored. The
+// whole log may then be hidden if both of these are true:
+//   - One cluster's log was mirrored from the other's.
+//   - The clients have left this cluster without a planned switch, as in `switch --lost`, which can leave records behind.
 //
 // theirs is the partition's entry in the source's ledger, or nil if that entry has not been read yet.
 func (p *Partition) mayDiscardLog(rec *ledger.PartitionState, theirs *epoch.SourceRecord, id ledger.ID) bool {

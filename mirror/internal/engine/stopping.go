@@ -20,18 +20,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// stopping is the partition state STOPPING, in which a partition fails over: it ends the mirroring and opens the copy for clients' writes.
-// Waiting for the copy to catch up comes before this state (package failover). [epoch.Stop] decides the steps:
+// stopping is the partition state STOPPING, in which a partition fails over. The failover ends the mirroring, and opens the copy for
+// clients' writes. Waiting for the copy to catch up comes before this state (package failover). [epoch.Stop] decides the steps:
 //
-//  1. Wait for the write in flight, and read the end of the log again. Write batches again that were appended under a new leader epoch.
+//  1. Wait for the write in flight, and read the end of the log again. If a change of the leader epoch has left acknowledged batches
+//     hidden, append them again.
 //  2. On a compacted topic, if hidden batches follow visible ones, append the visible ones again, so that the log cleaner keeps them
 //     (stopping_compacted.go).
 //  3. Append the committed records that still wait behind open transactions (stopping_txn_buffer.go).
 //  4. Request the log's end offset from the leader, because clients' writes will begin at that offset. End the destination's open
 //     transactions.
 //  5. Sync the consumer groups' offsets once more.
-//  6. In one ledger write, store STOPPED, the last mirrored epoch and offset, the offset at which clients' writes begin, and the source's
-//     producers.
+//  6. In one ledger write, store STOPPED, the last mirrored epoch and offset, the offset at which clients' writes begin, and the sequence
+//     numbers of the source's producers.
 //
 // During a switch, a partition whose copy is known to be complete skips some of this work (stopping_fast_path.go).
 type stopping struct {
@@ -39,19 +40,23 @@ type stopping struct {
 	since      time.Time
 	st         *epoch.Stop // the failover's progress; nil until no write is in flight
 	groupsDone *epoch.Stop // a copy of st from the time when the groups were synced
-	skipBuffer bool        // the transaction buffer can't be appended, so the failover goes on without it
+	// skipBuffer says that the failover goes on without the records that waited behind open transactions, because appending them has
+	// failed.
+	skipBuffer bool
 	// unmerged says that the transaction buffer's batches are appended one by one, because appending merged batches has failed.
 	unmerged bool
 	sealed   bool  // sealJournal has run
 	primed   bool  // primeEmptyLog has tried its write
 	start    int64 // the broker's log start offset when the log was last read
 
-	clean          cleanEnd // the log's end for the fast path; zero once the log has been read
-	stateUnwritten bool     // the ledger doesn't say STOPPING yet
+	// clean is the log's end if that end is already certain, so that the failover can skip most reads. It is used once, and then reset to
+	// zero.
+	clean          cleanEnd
+	stateUnwritten bool // the ledger doesn't say STOPPING yet
 
 	stranded epochrewrite.Rewriter
-	// rewrittenTail is the end of the batches that this failover has written again. If it is set, the log end that the pipeline remembers
-	// is outdated.
+	// rewrittenTail is set if this failover has appended batches again, because a change of the leader epoch had left them hidden. It is
+	// the log's new end, and overrides the end that was remembered from mirroring.
 	rewrittenTail *destlog.Tail
 
 	groupsNotes   []*ledger.Note // ledger notes from the last group sync, to be written with STOPPED
@@ -84,8 +89,8 @@ func (p *stopping) step(ctx context.Context) error {
 	p.reload()
 	rec, dst := p.rec, p.dst
 	if p.st == nil {
-		// away says that the clients return from a lost source, and that nothing has been mirrored since they last wrote to this cluster
-		// (W22).
+		// away marks a special case (W22). The clients have switched from this cluster to the other one, which was lost before anything was
+		// mirrored back. They now return with higher leader epochs and sequence numbers than this log has seen.
 		away := epochstate.BookOf(rec, "").BeforeCut() && p.isLostSourceSwitch(p.eng.Store.Partition(p.topic, p.partition).Mark())
 		p.st = &epoch.Stop{BumpStep: p.failoverEpochRaise(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
@@ -111,7 +116,8 @@ func (p *stopping) step(ctx context.Context) error {
 	}
 	step := st.Next()
 	if p.stateUnwritten && step.Do != epoch.StopWrite {
-		// The fast path has failed. The following steps may change the log, so the ledger must say STOPPING first (W26).
+		// To save time, this failover began without storing STOPPING in the ledger. Now it needs further steps, which may change the log.
+		// So STOPPING must be stored first (W26).
 		err := p.put(ctx, func(*ledger.PartitionState) {})
 		p.stateUnwritten = err != nil
 		return err
@@ -122,7 +128,8 @@ func (p *stopping) step(ctx context.Context) error {
 		}
 	}
 	if p.primeEmptyLog(ctx, st, rec) {
-		return nil // An empty record may have been written, so the next step reads the log again.
+		// primeEmptyLog has tried to write an empty record, so the log's end may have moved. The next step reads the log again.
+		return nil
 	}
 
 	switch step.Do {
@@ -158,18 +165,19 @@ func (p *stopping) step(ctx context.Context) error {
 	return fault.New(fault.Ledger, "STOPPING can't go on: step %d, %s", step.Do, step.Why)
 }
 
-// failoverEpochRaise returns by how much the failover raises the leader epoch that clients see. The new epoch must lie one step above the
-// highest epoch that clients may have seen, which includes source epochs that a front has raised (W11).
+// failoverEpochRaise returns by how much the failover raises the leader epoch that clients see. The new epoch must lie Tuning.BumpStep
+// above the highest epoch that clients may have seen. That includes any amount that a front has added to the source's epochs (W11).
 //
-// away says that the clients have used the other cluster since this log was last written. The other cluster's own failover has then raised
-// their epoch by one step, which this cluster may never have seen. The caller holds mu.
+// The parameter away is true if the clients have used the other cluster since this log was last written. The failover to that cluster has
+// raised the epoch by BumpStep too, which this log may not show. The caller holds mu.
 func (p *Partition) failoverEpochRaise(away bool) int32 {
 	step := p.eng.Tuning.BumpStep
 	c := p.eng.store.ClientLocation(p.rec.Mirror)
 	seen := max(p.src.Epoch, p.rec.Log.Chain.Newest()) + c.EpochRaise
 	shown := p.rec.Log.Shown(p.dst.Epoch)
 	switch open := p.rec.Log.Open(); {
-	case p.epochHeadroom() > 0 && open != nil && open.Kind == epoch.Mirrored: // the epoch was usually raised far enough during mirroring
+	case p.epochHeadroom() > 0 && open != nil && open.Kind == epoch.Mirrored:
+		// For a mirror that can be switched, the epoch is kept BumpStep ahead during mirroring. So this result is usually 0.
 		return max(seen+step-shown, 0)
 	case !c.Known:
 		return step
@@ -197,12 +205,13 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 	uncopiedEnd := p.uncopiedEnd
 	p.mu.Unlock()
 	if m.Unsure >= m.Tail.P {
-		// A write whose response was lost is kept if it is in the log. Consumers have seen the write, and the source may no longer be
-		// available to send it again (T1). An instance that took the partition over would keep the write too.
+		// If a write's Produce response was lost, but the batch is in the log, the failover keeps the batch visible. Consumers may have
+		// read it already, and the source may be unable to send it again (T1). An instance that took the partition over would keep it too.
 		m.Unsure = -1
 	}
 	if p.rewrittenTail != nil && l.HasGeneration(p.rewrittenTail.Gen) {
-		// This failover has written batches again (H31), so the log end that the pipeline remembers is outdated.
+		// This failover has appended batches again that a change of the leader epoch had left hidden (H31). The log now ends after these
+		// batches, and not where mirroring ended.
 		m = destlog.WriteHistory{Known: true, Tail: *p.rewrittenTail, Unsure: -1}
 	}
 
@@ -236,7 +245,8 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 					return err
 				}
 				if uncopiedEnd > r.Recovered.Position {
-					// This instance has found a hidden batch earlier in the log, and has not yet mirrored that batch's records again.
+					// This instance knows of an earlier hidden batch whose records have no visible copy after it yet. Count that batch too,
+					// so that the failover repairs the compacted log.
 					r.Recovered.Dead.SameAhead++
 				}
 			}
@@ -250,7 +260,8 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 	case err != nil:
 		return err
 	case lost != nil:
-		// Records below the start of clients' writes are lost (H4). The next step reads the log again.
+		// The log has failed over before, and the ledger has the offset at which clients' writes began. The destination has lost records
+		// below that offset, so correct it (H4). The next step reads the log again.
 		return p.reopenNativeSpan(ctx, rec, dst, *lost)
 	}
 
@@ -301,14 +312,17 @@ func (p *stopping) confirmLogEnd(ctx context.Context, st *epoch.Stop, dst conns.
 
 // failoverEnd returns the first source offset that the copy lacks after the failover.
 func failoverEnd(step epoch.StopStep, st *epoch.Stop) int64 {
-	if step.Pair.LMO < 0 || st.Away { // In these cases, the last mirrored offset in step.Pair doesn't describe this failover.
+	if step.Pair.LMO < 0 || st.Away {
+		// step.Pair has no last mirrored offset, or has one from an earlier failover because nothing was mirrored since (Away). Use the
+		// offset at which clients' writes will begin instead.
 		return step.Book.Log.Open().VStart
 	}
 	return step.Pair.LMO
 }
 
-// prepareProducersNote builds the ledger note about the source's producers. It may have to query the source, so it runs before the last
-// group sync. That sync ends for all partitions at once, and their final ledger writes can then share a few transactions.
+// prepareProducersNote builds the ledger note with which the source's producers can continue on the destination. That may need a slow
+// request to the source, so it is done before the failover's final sync of group offsets. That sync ends for all partitions at once. If
+// nothing slow follows it, the partitions' ledger writes can share a few transactions.
 func (p *stopping) prepareProducersNote(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
 	if st.Opened == nil || p.eng.NoteProducers == nil {
 		p.producersNote = nil
@@ -329,13 +343,17 @@ func (p *stopping) prepareProducersNote(ctx context.Context, step epoch.StopStep
 	return nil
 }
 
-// putWithNotes writes r to the ledger, in one transaction with the notes about the producers and the groups.
+// putWithNotes writes r to the ledger. The same transaction writes the failover's further ledger entries: the state of the source's
+// producers, and the results of the final sync of group offsets.
 func (p *stopping) putWithNotes(ctx context.Context, r *ledger.PartitionState) error {
 	return p.eng.store.PutWithNotes(ctx, r, append([]*ledger.Note{p.producersNote}, p.groupsNotes...)...)
 }
 
-// writeStopped makes the partition STOPPED with one ledger write. Besides the state, the write contains the last mirrored epoch and offset,
-// the leader epoch history, what the proxy adds to the leader epoch, and the offset at which clients' writes begin.
+// writeStopped makes the partition STOPPED with one ledger write. The write also contains:
+//   - the last mirrored epoch and offset
+//   - the leader epoch history
+//   - the offset at which clients' writes begin
+//   - the number that the proxy adds to the broker's leader epoch in responses to clients
 func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *epoch.Stop) error {
 	p.mu.Lock()
 	left := &ledger.Left{Offset: -1, Epoch: -1, Timestamp: -1, SourceEnd: p.syncState().SourceEnd, At: time.Now().UTC()}
@@ -365,7 +383,8 @@ func (p *stopping) writeStopped(ctx context.Context, step epoch.StopStep, st *ep
 			return
 		}
 		r.Checked = st.Opened.PEpoch
-		// If nothing was written since the previous failover, that failover's report is kept, because it has more information about the
+		// Store the failover's report, which says where the copy ended and how far the source was ahead. If nothing was written since the
+		// previous failover, keep that failover's report instead. It was made after mirroring, and so has more information about the
 		// source.
 		if !st.Away || r.Left == nil || r.Left.Offset != left.Offset {
 			r.Left = left

@@ -21,11 +21,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A compacted partition may become STOPPED only if no hidden record follows a visible one, because the log cleaner would keep the hidden
-// record (H1). The source may be lost by then. So the failover rebuilds the log from the destination's own records. This local copy appends
-// the visible records, with their offsets and leader epochs, to the end of the broker's log.
+// The log cleaner keeps only the latest record of each key. If that record is hidden, clients lose the key's visible value (H1). So if
+// hidden records follow visible ones in a compacted partition, a failover first appends the visible records again, with their offsets and
+// leader epochs. The source may be lost, so the failover reads these records from the destination's own log. This is called the local copy.
 
-// beginLocalCopy stores in the ledger that the failover begins to append a compacted log's visible records again. The state stays STOPPING.
+// beginLocalCopy begins the repair of a compacted log in which hidden records follow visible ones. The repair will append the visible
+// records once more, so that the log cleaner keeps them. beginLocalCopy only stores that plan in the ledger. The state stays STOPPING.
 func (p *stopping) beginLocalCopy(
 	ctx context.Context,
 	st *epoch.Stop,
@@ -59,8 +60,8 @@ func (p *stopping) beginLocalCopy(
 		case b.Shadow == nil:
 			b, err = b.Cut(truncation)
 		default:
-			// The log was being copied again from the source. The local copy must not take records from the batches of that unfinished
-			// copy, because they may contain deleted keys.
+			// The log was already being copied again from the source, and that work is unfinished. The batches written so far may contain
+			// keys that the source has deleted at later offsets. So the failover must not take any records from these batches.
 			truncation.T = b.Log.Open().VStart
 			b, err = b.ViewLost(truncation)
 		}
@@ -80,8 +81,9 @@ func (p *stopping) beginLocalCopy(
 	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetBook(r, b) })
 }
 
-// runLocalCopy appends the visible records to the log again, and then makes clients read the new copy. After a crash, the instance that
-// takes the partition over continues at the end of the unfinished copy, with a new generation number in its batches.
+// runLocalCopy appends a compacted log's visible records to the same log again, so that the log cleaner keeps them instead of hidden
+// records. It then makes clients read the appended records in place of the originals. After a crash, the next instance continues where the
+// appended records end.
 func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
 	cleanerMayRun, err := p.suspendCleanerForCopy(ctx)
 	if err != nil {
@@ -93,8 +95,8 @@ func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.L
 	var end int64
 	err = p.eng.dst.WithUnlimited(ctx, dst.Addr, func(c *kconn.Conn) (err error) {
 		p.mu.Lock()
-		// On a retry, rec has the generation number that the previous try put into its batches. The last write of that try may still
-		// arrive.
+		// Use the newest ledger entry, which names the generation number that marks the batches of an earlier try. This try needs a
+		// different number, because the earlier try's last write may still arrive.
 		rec := p.rec
 		p.mu.Unlock()
 		x := &localCopy{p: p.Partition, c: c, dst: dst, cleanerMayRun: cleanerMayRun, suspendedAt: time.Now()}
@@ -136,9 +138,9 @@ func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.L
 	return nil
 }
 
-// withTrailingHole extends the log in b over the hole that transaction markers have left at the end of a local copy. It does so by opening
-// an empty span, or range of the log, at position. No checkpoint in the ledger includes the hole any more, so the log would otherwise seem
-// to end before the hole.
+// withTrailingHole makes the log in b end at position, after a failover has appended a compacted log's records again. Transaction markers
+// may have left a hole after the last record. The progress stored in the ledger covered that hole, but doesn't apply to the appended
+// records. So withTrailingHole adds an empty range to the log at position. Otherwise the log would seem to end before the hole.
 func withTrailingHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.Book, error) {
 	gen, err := b.NextGeneration(-1)
 	if err != nil {
@@ -151,9 +153,11 @@ func withTrailingHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.B
 	return b.WithWork(l), nil
 }
 
-// resumeLocalCopy prepares to continue a local copy with a new generation number in its batches, so that a delayed write of an earlier try
-// stays hidden. If such a write has already been appended after the record that it duplicates, the copy starts over. Otherwise the hidden
-// record would remain the latest of its key.
+// resumeLocalCopy prepares a try at appending a compacted log's visible records again. The try normally continues where the previous one
+// ended. Each try marks its batches with a new number (generation), so that clients don't see an earlier try's delayed write.
+//
+// If a delayed write has already landed after the record that it duplicates, the work starts over. The log cleaner would keep that hidden
+// duplicate and remove the visible record.
 func (p *stopping) resumeLocalCopy(
 	ctx context.Context,
 	c *kconn.Conn,
@@ -221,8 +225,8 @@ func (p *stopping) resumeLocalCopy(
 	return p.rec, nil
 }
 
-// firstRebuiltSpan returns the first span, or range of the log, that a rebuild has written. Earlier spans of the replacement log are shared
-// with the old log.
+// firstRebuiltSpan is for a compacted log that is being copied again. The new copy may share its oldest ranges (spans) with the previous
+// copy. firstRebuiltSpan returns the first range that belongs to the new copy alone.
 func firstRebuiltSpan(b epoch.Book) epoch.Span {
 	w := b.Work()
 	for _, s := range w.Spans {
@@ -234,7 +238,8 @@ func firstRebuiltSpan(b epoch.Book) epoch.Span {
 }
 
 // localCopy is the task that reads the visible batches of a compacted destination partition, and appends them to the same partition again.
-// A failover runs it when hidden records follow visible ones, so that the log cleaner keeps the visible records.
+// A failover runs it when hidden records follow visible ones. The log cleaner keeps only the latest record of each key, even a hidden one,
+// so the visible records must come last.
 type localCopy struct {
 	p          *Partition
 	c          *kconn.Conn
@@ -246,13 +251,15 @@ type localCopy struct {
 	out    epoch.Recovered // describes the end of the copy so far
 	spares []spares.Location
 
-	cleanerMayRun bool      // the log cleaner may run, so only the latest record of each key is copied
+	// cleanerMayRun says that the log cleaner could not be suspended reliably. Only the latest record of each key is then appended, because
+	// an appended older value would make the cleaner remove the latest one.
+	cleanerMayRun bool
 	suspendedAt   time.Time // when the configs that suspend the log cleaner were last set
 	latest        latestOffsets
 }
 
-// run appends the visible records that are not copied yet. It returns what a recovery would find at the end of the copy, except that the
-// next offset to mirror (Position) is taken from the old log.
+// run appends the log's visible records to the same log again, from where an earlier try ended. It returns the log's new end. The result's
+// Position, the next offset to mirror, is the same as before the records were appended.
 func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 	visible := &x.rec.Log
 	gen := x.rec.Shadow.Log.Open().Gen
@@ -274,7 +281,9 @@ func (x *localCopy) run(ctx context.Context) (*epoch.Recovered, error) {
 		if err != nil {
 			return fault.New(fault.Destination, "the destination's batch with offset %d can't be read: %w", base, err)
 		}
-		var run chunks.Merger // run merges the batches with different append times again, and marks the result as merged.
+		// A batch that was merged from batches with LogAppendTime has been split by append time above. The merger joins the parts again,
+		// and marks the result as merged.
+		var run chunks.Merger
 		stop := chunks.Walk(&x.st, -1, b, nil, func(c chunks.Chunk) { run.Add(c, run.Size() > 0) })
 		if err := walkError(stop); err != nil || run.Size() == 0 {
 			return err

@@ -11,11 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A failover's local copy (stopping_compacted.go) appends old values of a key after the key's latest value. If the log cleaner ran at that
-// moment, it would remove the latest value before that value is copied. So if the cleaner can't be suspended, the copy includes only the
-// latest record of each key, as compaction would. The cleaner can then only remove records that are already copied or superseded.
+// A failover may append a compacted log's visible records to the same log again (stopping_compacted.go). An old value of a key then lands
+// after the key's latest value. If the log cleaner ran at that moment, it would remove the latest value before that value is appended too.
+// So if the cleaner can't be suspended, the failover appends only the latest record of each key. The cleaner can then remove only records
+// that are superseded or already appended.
 
-// suspendCleanerForCopy suspends compaction for a local copy. cleanerMayRun reports that the suspension has failed or is unreliable.
+// suspendCleanerForCopy suspends compaction while a failover appends a compacted log's visible records to the same log again. cleanerMayRun
+// reports that the suspension has failed or is unreliable.
 func (p *Partition) suspendCleanerForCopy(ctx context.Context) (cleanerMayRun bool, err error) {
 	err = p.trySuspendCleaner(ctx)
 	if errors.Is(err, ErrCannotSuspendCleaner) || errors.Is(err, ErrCleanerContested) {
@@ -25,8 +27,9 @@ func (p *Partition) suspendCleanerForCopy(ctx context.Context) (cleanerMayRun bo
 	return false, err
 }
 
-// guardAgainstCleaner regularly suspends the log cleaner again. If the cleaner may run anyway, it finds the latest record of each key among
-// the records that are not copied yet.
+// guardAgainstCleaner keeps compaction from destroying records that the failover has yet to append again. It regularly renews the configs
+// that suspend the log cleaner, because somebody may revert them. If the suspension is unreliable, guardAgainstCleaner finds the latest
+// remaining record of each key, so that only these records are appended.
 func (x *localCopy) guardAgainstCleaner(ctx context.Context) (err error) {
 	if !x.cleanerMayRun && time.Since(x.suspendedAt) >= topics.GuardInterval {
 		x.cleanerMayRun, err = x.p.suspendCleanerForCopy(ctx)

@@ -20,10 +20,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The failover of a compacted partition may have to append the visible records again, reading them from the destination's own log
-// (stopping_compacted.go). This local copy may have to start over. If the log cleaner can't be suspended, it may have run since the first
-// try. The cleaner has then kept the first try's batches, which are hidden, and has removed the visible originals. So the copy reads both
-// the visible records and the spares. A spare is a hidden batch after the end of the visible log that repeats visible records.
+// A failover may append a compacted log's visible records to the same log again (stopping_compacted.go). This file reads these records.
+//
+// An abandoned earlier try leaves hidden duplicates of visible records at the end of the log. Such a batch is called a spare. If the log
+// cleaner has run since, it has kept the spare and removed the visible original. So the failover reads both the visible records and the
+// spares.
 
 // asSpare returns a batch's offsets. ok reports whether the batch is a spare: a hidden batch that repeats visible records.
 func (x *localCopy) asSpare(raw protocol.Batch) (at spares.Location, ok bool, _ error) {
@@ -34,7 +35,8 @@ func (x *localCopy) asSpare(raw protocol.Batch) (at spares.Location, ok bool, _ 
 	case !b.Stamped || b.Flags&epoch.FlagHidden != 0 || raw.NumRecords() == 0:
 		return at, false, nil // The batch is a client's, is Lockstep's padding, or has been emptied by the cleaner.
 	case b.P < visible.Open().PStart:
-		return at, false, nil // The batch lies before the end of the visible log, so it is not a later repetition.
+		// The batch was written before the log was closed for this repair, so it can't be a duplicate from an earlier try.
+		return at, false, nil
 	case visible.Chain.At(max(b.V, visible.Start)) != b.Epoch:
 		return at, false, nil // The visible log has a different leader epoch at that offset, and therefore different records.
 	}
@@ -53,8 +55,9 @@ func (x *localCopy) findSpares(ctx context.Context) error {
 		})
 }
 
-// readSpares sends one Fetch request at the broker's offset from. It returns the hidden batches in the response that repeat visible
-// records, by their broker offsets. It implements [spares.ReadFunc].
+// readSpares fetches hidden duplicates of visible records, which are needed if the log cleaner has removed the originals. It sends one
+// Fetch request, which begins at the given broker offset. It returns the duplicates in the response, keyed by their broker offsets. It
+// implements [spares.ReadFunc].
 func (x *localCopy) readSpares(ctx context.Context, r *batchRestorer, from int64) (map[int64]protocol.Batch, error) {
 	a, err := conns.FetchOnce(ctx, x.c, x.dst.Target(x.p.topic, x.p.partition), from, 1<<20, 0)
 	if err != nil {
@@ -77,11 +80,11 @@ func (x *localCopy) readSpares(ctx context.Context, r *batchRestorer, from int64
 	return out, nil
 }
 
-// batchRestorer converts batches from the destination's log back to the source's offsets and leader epochs, for a failover that copies a
-// compacted partition locally.
+// batchRestorer converts batches from the destination's log back to the source's offsets and leader epochs. A failover uses it when it must
+// append a compacted log's records to the same log again.
 //
-// It also remembers which batches were merged from several batches with LogAppendTime. Such a batch is restored in one piece, and then
-// looks like a batch with CreateTime. Splitting it would cost the failover one round trip for each append time.
+// The restorer also remembers which batches the mirror had merged from several batches with LogAppendTime, because a converted batch no
+// longer shows that. Such a batch is kept in one piece. Splitting it would cost the failover one round trip for each append time.
 type batchRestorer struct {
 	rec    *protocol.Recoder
 	merged []spares.Location
@@ -106,8 +109,8 @@ func (r *batchRestorer) mergedAt(v int64) bool {
 	return slices.ContainsFunc(r.merged, func(m spares.Location) bool { return m.V <= v })
 }
 
-// batchFlags holds two flags that the mirror stores in a batch's header, and that are lost when the batch is converted back to the source's
-// form. A failover that copies a compacted partition passes them along with each batch, to set them in the new copy.
+// batchFlags holds two flags from the header of a mirrored batch. To repair a compacted log, a failover may read the log's batches and
+// append them again. Decoding a batch drops these flags, so they are passed along with it, and set again in the appended batch.
 type batchFlags struct {
 	open   bool // a source transaction is open after the batch
 	merged bool // the batch was merged from batches with LogAppendTime; see logread.Restore
@@ -165,8 +168,9 @@ func (x *localCopy) forEachBatch(ctx context.Context, v int64, f func(protocol.B
 	return weaver.EmitUpTo(ctx, end.VStart, emit)
 }
 
-// visibleBatches returns the visible batches of a Fetch response, as the source would send them, and the broker's offset to read next. For
-// each batch, it stores in openAt whether a transaction is open after the batch.
+// visibleBatches takes the records of a Fetch response from the destination, and returns the batches that are not hidden from clients. It
+// gives them their source offsets and leader epochs back. next is the offset for the next Fetch request. For each batch, it stores in
+// openAt whether a transaction is open after the batch.
 func (r *batchRestorer) visibleBatches(
 	records []byte,
 	visible *epoch.Log,

@@ -13,10 +13,10 @@ import (
 )
 
 // Most partitions that a switch fails over are clean: the destination has acknowledged all of the source's records, and no records wait
-// behind an open transaction. A clean partition goes through the same steps as any other, but takes a fast path with two savings (W26):
+// behind an open transaction. A clean partition takes a fast path through the failover, which differs in two ways (W26):
 //   - Only the log's last batch is read.
-//   - STOPPING gets no ledger write of its own. The next write usually stores STOPPED at once. Until that write, the failover changes
-//     nothing in the log, so an instance that takes the partition over can start the failover again.
+//   - The ledger goes straight from MIRRORING to STOPPED, without a write for STOPPING. The failover changes nothing in the log before
+//     that, so another instance can safely start it again.
 //
 // If any check fails, the partition writes STOPPING and reads its log as usual.
 
@@ -31,7 +31,8 @@ type cleanEnd struct {
 	bufferDrained bool
 }
 
-// cleanEnd returns the end of the log if the failover can take the fast path, and otherwise the zero value. The caller holds mu.
+// cleanEnd returns the end of the destination's log if that end is certain, and nothing remains to be written. A failover then needs to
+// read only the last batch. Otherwise cleanEnd returns the zero value. The caller holds mu.
 func (p *Partition) cleanEnd() cleanEnd {
 	s := p.pipe.Snapshot()
 	if !p.endsAtTail(&s) {
@@ -56,8 +57,8 @@ func (p *Partition) endsAtTail(s *pipeline.Snapshot) bool {
 	case len(p.unconfirmed) > 0:
 		return false // A ledger write has returned an error, but may have been stored.
 	case p.rec.Shadow != nil, p.uncopiedEnd > s.Tail.Position:
-		// The compacted log is being copied again, or has hidden batches whose records the mirror has yet to write again. The log cleaner
-		// would keep the hidden batches, so the failover must take the normal path, which repairs the log (H1).
+		// The compacted log has hidden batches that the log cleaner could keep in place of visible records (H1). The mirror has not
+		// finished writing the records that supersede them, so a failover must first repair the log.
 		return false
 	case open == nil, open.Kind != epoch.Mirrored:
 		return false // The log doesn't end in mirrored records, so mirroring has not begun.
@@ -75,13 +76,14 @@ func (p *Partition) endsAtTail(s *pipeline.Snapshot) bool {
 	return true
 }
 
-// tryFastFailover begins a switch's failover without a ledger write, if the partition can take the fast path. It reports whether it has
-// done so. The caller holds mu.
+// tryFastFailover begins the failover that a switch has requested, if the copy is known to be complete. To save time, it enters STOPPING in
+// memory only, without a ledger write. It reports whether it has begun the failover. The caller holds mu.
 func (p *Partition) tryFastFailover(cmd *ledger.Command) bool {
 	// v is the result of waiting for the copy to catch up with the source before the failover.
 	v := p.probe.permit
 	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.By.Mark == 0 {
-		// There is no failover command, or the command is an operator's. Only a switch's commands have a switch sequence number.
+		// There is no failover command, or the command is an operator's. By.Mark is the sequence number of a switch, and is 0 for an
+		// operator's command.
 		return false
 	}
 	if v.Seq != cmd.Seq {
@@ -119,8 +121,8 @@ func (p *Partition) tryFastFailover(cmd *ledger.Command) bool {
 	return true
 }
 
-// cleanReading is the result of reading the last batch of a destination log whose end was already known: the end offsets, the leader epoch
-// and the last timestamp. With it, a switch fails the partition over without further reads.
+// cleanReading holds what a failover must know about the end of the destination's log: the end offsets, the leader epoch and the last
+// timestamp. If a switch already knows where the log ends, reading the last batch is enough to get these values.
 type cleanReading struct {
 	read   epoch.StopReading
 	opened epoch.StopOpened
@@ -129,8 +131,9 @@ type cleanReading struct {
 
 var errNotClean = errors.New("the log does not end where its owner has left it")
 
-// readOnFastPath reads the log's last batch, and stores the result in st, so that only the failover's final write remains. If the log
-// doesn't end where expected, st stays unchanged, and the failover takes the normal path.
+// readOnFastPath shortens a failover whose log end is already known. It reads only the log's last batch, and stores the log's end in st.
+// The failover can then go straight on to store STOPPED in the ledger. If the log doesn't end where expected, st stays unchanged, and the
+// failover reads the log as usual.
 func (p *stopping) readOnFastPath(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) {
 	p.mu.Lock()
 	at := p.clean
@@ -162,8 +165,8 @@ func (p *Partition) checkStableEnd(ctx context.Context, at cleanEnd) error {
 	return err
 }
 
-// readClean does the work of readLog and confirmLogEnd for a log whose expected end is given in the parameter at. It returns errNotClean if
-// the log ends elsewhere.
+// readClean confirms that the destination's log ends where this instance expects, and returns what a failover must know about that end. It
+// usually reads only the last batch. It returns errNotClean if the log ends elsewhere.
 func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_ *cleanReading, err error) {
 	if err := p.checkStableEnd(ctx, at); err != nil {
 		return nil, err
@@ -171,9 +174,9 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	dst := at.leader
 	m := destlog.WriteHistory{Known: true, Tail: at.tail, Unsure: -1}
 	ph := destlog.Ends{End: at.end, Bound: at.end}
-	// Getting the log start costs a request, and is needed only if more than the last batch is read. That happens in a compacted log, which
-	// is searched for hidden batches. It also happens if the last batch is not this mirror's newest write. In all other cases, the read
-	// simply fails if retention has deleted the last batch.
+	// Request the log start only if more than the last batch will be read. That is so if the log is compacted, or if its last batch is not
+	// this mirror's newest write. Without the log start, the read fails if retention has deleted the last batch. The failover then reads
+	// the log as usual.
 	if at.end > 0 && (p.compacted || !at.endsInOpenGeneration(l)) {
 		ph.Start, err = p.eng.ends.dst.ListOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch, conns.Earliest)
 		if err != nil {
@@ -213,8 +216,8 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	})
 }
 
-// endsInOpenGeneration reports whether the broker's log ends with the last acknowledged write, and whether that write has the current
-// generation number. The mirror gives its batches a new generation number when it recovers or truncates the log.
+// endsInOpenGeneration reports whether the broker's last batch is the mirror's last acknowledged write, and belongs to the newest range
+// (generation) of the log. If so, reading that one batch is enough to confirm the log's end.
 func (at cleanEnd) endsInOpenGeneration(l *epoch.Log) bool {
 	return at.tail.Gen == l.Open().Gen && at.tail.P == at.end
 }

@@ -18,9 +18,8 @@ import (
 )
 
 // The transaction buffer holds the fetched records that wait behind an open transaction of the source. A failover appends the buffer's
-// committed records, and leaves out the open transactions (R5). The batches get a new generation number, and stay hidden until the ledger
-// names that generation. That happens in the ledger write that stores STOPPED. So clients see all of the records at once, or none of them
-// after a crash.
+// committed records, and leaves out the open transactions (R5). The appended batches stay hidden until the ledger write that stores
+// STOPPED. So clients see all of these records at once. If the instance crashes before that write, clients see none of them.
 
 // appendTxnBuffer appends the committed records of the transaction buffer to the log, and updates st.Read with the new end. After an error,
 // st.Read is nil, so the log is read again.
@@ -43,8 +42,8 @@ func (p *stopping) appendTxnBuffer(ctx context.Context, st *epoch.Stop, rec *led
 		}
 	}
 
-	// End the destination's open transactions first, because they would block the consumers of the appended records (H9). The failover
-	// can't make the records visible while such a transaction is open, so each retry would append the buffer again.
+	// End the destination's open transactions first, because they would block the consumers of the appended records (H9). If the failover
+	// noticed them only after appending, it would have to start over and append the same records again.
 	stable, err := p.eng.ends.dst.StableOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
 		return err
@@ -89,9 +88,9 @@ func unwritable(err error) bool {
 	return errors.As(err, &f) && (f.Kind == fault.Rejected || f.Kind == fault.SourceData)
 }
 
-// fallBackAfterAppend decides how the failover goes on after a permanent error in appending the transaction buffer. If batches were being
-// merged, the next try appends them one by one. Otherwise the buffer is dropped, because a failover must stay possible. The failover's
-// report then counts these records as missing.
+// fallBackAfterAppend handles a permanent error while a failover appends the committed records that waited behind open transactions. If
+// batches were being merged, the next try appends them one by one. Otherwise the waiting records are dropped, because a failover must stay
+// possible. The failover's report then counts them as missing.
 func (p *stopping) fallBackAfterAppend(x *txnBufferAppender, err error) error {
 	if x.merges && !pipeline.SpoolGone(err) {
 		p.unmerged = true
@@ -113,15 +112,16 @@ type txnBufferAppender struct {
 	end    int64       // the source offset at which the buffer ends
 	merges bool
 
-	log       *epoch.Log // the log as it will be once the appended records are visible
-	brokerEnd int64      // the broker's end offset
+	// log is the description of the log that the failover will store in the ledger. It includes the appended records.
+	log       *epoch.Log
+	brokerEnd int64 // the broker's end offset
 	walk      chunks.Cursor
 	gathered  chunks.Merger
 	recoder   *protocol.Recoder
 }
 
-// begin reserves a generation number in the ledger, which marks the batches of this try. A later try then can't mistake these batches for
-// its own.
+// begin prepares one try at appending the waiting records. It reserves a new number (generation) in the ledger. The try puts that number
+// into the headers of its batches, so that a later try can't mistake them for its own.
 func (x *txnBufferAppender) begin(ctx context.Context, rec *ledger.PartitionState, read *epoch.StopReading, from int64) error {
 	gen, err := rec.Log.NextGeneration(nil)
 	if err == nil {
@@ -130,8 +130,8 @@ func (x *txnBufferAppender) begin(ctx context.Context, rec *ledger.PartitionStat
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	// If the new span, or range of the log, replaces an empty span, it begins below the offset from. The leader epochs of the transaction
-	// markers in between must stay in the leader epoch history.
+	// If the log's last range was empty, Cut has replaced it, and has truncated the leader epoch history to that range's start. Restore the
+	// history up to the first offset to append. It must keep the epochs of the transaction markers that were skipped before that offset.
 	x.log.Chain = rec.Log.Chain.Truncate(from)
 	vStart := x.log.Open().VStart
 	x.walk = chunks.Cursor{Position: from, Floor: max(vStart, read.Recovered.VEnd), Epoch: x.log.Chain.Newest()}
@@ -172,13 +172,16 @@ func (x *txnBufferAppender) gather(ctx context.Context, c chunks.Chunk) error {
 		x.log = x.log.WithEpoch(c.Epoch, c.Base)
 	}
 	if c.Batch == nil {
-		// End the batch where a left-out transaction begins, because a failback may truncate the log at that offset.
+		// The failover omits the transactions that are still open on the source. If one of them commits there later, a failback truncates
+		// the log at its first offset. So no merged batch may reach across that offset.
 		if slices.ContainsFunc(x.open, func(t epoch.Txn) bool { return c.Base <= t.First && t.First < c.Next }) {
 			return x.flush(ctx)
 		}
 		return nil
 	}
-	c.Stamp.Flags &^= epoch.FlagOpen // the appended records become visible together, or not at all
+	// FlagOpen warns that the log would end inside a transaction if this batch were the last. That can't happen here, because all appended
+	// batches become visible together.
+	c.Stamp.Flags &^= epoch.FlagOpen
 	r := &x.gathered
 	alone := !x.merges || !chunks.IsSmall(c)
 	joins, sparse := r.CanAdd(c, true)
@@ -233,14 +236,15 @@ func (x *txnBufferAppender) flush(ctx context.Context) error {
 	return nil
 }
 
-// withVisibleEnd returns l with the broker's offset p stored as the end of the visible batches in the second-last span. A span is a range
-// of the log, and the second-last span has the mirrored batches from before the failover. The proxy uses the stored end to find out whether
-// hidden batches follow, and so whether the topic may become compacted (M17). Readers skip the rest of the span, so p must lie within that
-// span.
+// withVisibleEnd stores in l where the batches that were mirrored before the failover end. p is that end, as an offset of the broker. These
+// batches are in the log's second-last range (span). Readers skip the rest of that range, so p must lie within it.
+//
+// The proxy uses the stored end to find out whether hidden batches follow. It must know that before the topic may become compacted, because
+// the log cleaner could keep hidden records in place of visible ones (M17).
 func withVisibleEnd(l *epoch.Log, p int64) *epoch.Log {
 	switch n := len(l.Spans); {
 	case n < 2 || l.Spans[n-2].Kind != epoch.Mirrored:
-		return l // There is no second-last span, or clients have written its records.
+		return l // The log has no earlier range, or that range was written by clients and not by the mirror.
 	case l.Spans[n-2].PEnd >= 0:
 		return l // The span's end is already stored. PEnd is negative until then.
 	case p <= l.Spans[n-2].PStart:

@@ -28,8 +28,9 @@ func extendStore(s Store) extendedStore {
 	return storeAdapter{s}
 }
 
-// storeAdapter wraps a plain [Store] as an extendedStore, for an engine that runs without the mirror's manager. It stores only the
-// partitions' states, and reports that there is no older instance and no switch.
+// storeAdapter adds default versions of the engine's further ledger methods to a plain [Store]. It is for an engine that runs without the
+// mirror's manager. It stores only the partitions' states. It reports that there is no switch, and that no instance runs an older release
+// of Lockstep.
 type storeAdapter struct{ Store }
 
 func (s storeAdapter) PutWithNotes(ctx context.Context, r *ledger.PartitionState, _ ...*ledger.Note) error {

@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// A switch stores a failover command for each partition in advance, the prepared failover. The switch's decision is the moment from which
-// the clients use the destination for good. Most partitions fail over only after the decision, which keeps the clients' wait short.
+// A switch stores a failover command for each partition in the ledger in advance. Such a command is called a prepared failover. To keep the
+// clients' wait short, most partitions carry it out only after the switch has moved the clients to the destination for good.
 
 // caughtUp is the state of a partition whose copy is complete for a switch. The partition waits until the switch has moved the clients, and
 // fails over only then. Copying is halted, so no later change on the source reaches the log (W35). The ledger still says MIRRORING, and has
@@ -38,12 +38,12 @@ func (p *caughtUp) next() job {
 	}
 }
 
-// HaltIfCaughtUp halts the partition and enters the state caughtUp, if the copy has reached the source's end. A switch must have stored a
-// failover command for the partition in advance. Unless the source is lost, d contains the source's end offsets, which the switch has read
-// while clients wait.
+// HaltIfCaughtUp halts copying for a switch if the copy has reached the source's end. A halted partition can fail over after the switch has
+// moved the clients. Every other partition must fail over before that, while the clients wait.
 //
-// done reports that the partition was halted. If done is false, soon reports whether a later call may succeed. A partition that never
-// becomes caughtUp fails over before the switch moves the clients.
+// The switch must have stored a failover command for the partition. Unless the source is lost, d contains the source's end offsets, which
+// the switch has read while clients wait. done reports that the partition was halted. If done is false, soon reports whether a later call
+// may succeed.
 func (p *Partition) HaltIfCaughtUp(d *completenote.SourceEnds, v failover.Permit) (done, soon bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -65,8 +65,8 @@ func (p *Partition) HaltIfCaughtUp(d *completenote.SourceEnds, v failover.Permit
 		// of these records are kept, so the log's end is not known yet.
 		return false, false
 	case p.protected(), p.eng.Journal != nil && p.eng.Journal.Decides():
-		// zero_loss protects the partition, or protects transactions. Before the clients move, zero_loss must report which records were
-		// kept. That report is possible only after the failover.
+		// zero_loss protects the partition, or protects transactions. Before the clients move, Lockstep must then report which records have
+		// survived the loss of the source. That is known only after the failover.
 		return false, false
 	}
 
@@ -83,13 +83,15 @@ func (p *Partition) HaltIfCaughtUp(d *completenote.SourceEnds, v failover.Permit
 	case !d.Lost() && !p.fetchesSucceed(s):
 		return false, !d.Lost() // The source's current leader has not recently responded to a fetch without an error.
 	case p.failoverEpochRaise(false) > 0:
-		return false, false // The failover would raise the leader epoch, so consumers would have to look up the leader twice.
+		// The failover will raise the leader epoch, so it must happen before the clients move. Otherwise consumers would look up the leader
+		// once for the move, and again for the new epoch.
+		return false, false
 	}
 
 	p.pipe.HaltKeepingIdle()
 	if now := p.pipe.Snapshot(); now.Tail != s.Tail || !p.endsAtTail(&now) {
-		// The pipeline has made progress between the snapshot and the halt, so the checks above are outdated. The partition goes into
-		// recovery.
+		// Something was written between the checks above and the halt, so the checks are outdated. Wake the partition, which reads the end
+		// of its log again and resumes copying.
 		p.task.Wake()
 		return false, false
 	}
@@ -107,8 +109,8 @@ func (p *Partition) HaltIfCaughtUp(d *completenote.SourceEnds, v failover.Permit
 	return true, false
 }
 
-// mayHaltForSwitch reports whether the partition is copying, and its failover would not have to repair a compacted log. The caller holds
-// mu.
+// mayHaltForSwitch reports whether a switch may halt the partition now, and postpone its failover until the clients have moved. The
+// partition must be copying. A compacted log must have no unfinished repair, in which its records are copied again. The caller holds mu.
 func (p *Partition) mayHaltForSwitch() bool {
 	if !is[running](p.state) {
 		return false // The partition isn't copying, so the end of its log may be uncertain.
@@ -120,8 +122,8 @@ func (p *Partition) mayHaltForSwitch() bool {
 	return p.rec.Shadow == nil && p.rec.Cleaner == nil && !p.rec.Lacks
 }
 
-// ReadyForSwitch reports whether a switch can move the clients without first doing any work for this partition. It assumes that the
-// source's log ends at the last mirrored position that is stored in the ledger. HaltIfCaughtUp would then succeed at once.
+// ReadyForSwitch reports whether a switch could move the clients now, without first doing any work for this partition. If the result is
+// true and the source gets no further records, HaltIfCaughtUp would succeed at once.
 func (p *Partition) ReadyForSwitch() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -131,7 +133,7 @@ func (p *Partition) ReadyForSwitch() bool {
 	case !p.mayHaltForSwitch():
 		return false
 	case e == nil || e.Record == nil || e.Position() != s.Tail.Position:
-		return false // The ledger doesn't have the offset up to which the partition is copied yet.
+		return false // The partition's latest progress has not been stored in the ledger yet.
 	case s.SourceHigh > s.Tail.Position:
 		return false // The source has more to copy.
 	case max(s.SourceStart, s.AllowedStart) > p.rec.Log.Start:
@@ -141,8 +143,8 @@ func (p *Partition) ReadyForSwitch() bool {
 	case !p.fetchesSucceed(s):
 		return false // The source's current leader has not recently responded to a fetch without an error.
 	}
-	// A failover that raises the leader epoch must happen before the clients move. Otherwise consumers would have to look up the leader
-	// twice.
+	// If the failover must raise the leader epoch, the partition is not ready, because it must fail over before the clients move. Otherwise
+	// consumers would look up the leader once for the move, and again for the new epoch.
 	return p.failoverEpochRaise(false) == 0
 }
 
@@ -155,14 +157,16 @@ func (p *Partition) drainedEnd(d *completenote.SourceEnds) int64 {
 	return p.eng.Store.Partition(p.topic, p.partition).Position()
 }
 
-// SwitchProgress reports whether the partition can wait to fail over until the switch has moved the clients. For that, the partition must
-// be caughtUp, and the ledger must have its current offsets.
+// SwitchProgress reports whether a switch may move the clients before this partition has failed over, which shortens the clients' wait.
+// That requires that the copy is complete and halted, and that the ledger has the copy's start and end offsets.
 func (p *Partition) SwitchProgress() failover.SwitchProgress {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c, ok := p.state.(*caughtUp)
 	if !ok || c.next() != nil || p.probe.permit.Released {
-		p.activity.Touch() // Mark the partition as changed, because the last group sync may have treated it as caughtUp.
+		// The switch's sync of group offsets may have assumed that the copy is complete and halted. Mark the partition as changed, so that
+		// the next sync visits it again.
+		p.activity.Touch()
 		return failover.NotComplete
 	}
 	switch s := p.pipe.Snapshot(); {
@@ -175,7 +179,8 @@ func (p *Partition) SwitchProgress() failover.SwitchProgress {
 	return failover.Stored
 }
 
-// Stop lets the partition carry out the failover that a switch has stored for it in advance.
+// Stop lets the partition fail over now. A switch writes the failover command to the ledger early, but a partition whose copy is complete
+// postpones it until Stop is called.
 func (p *Partition) Stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -185,7 +190,8 @@ func (p *Partition) Stop() {
 	p.task.Wake()
 }
 
-// CaughtUpBounds returns the bounds for the last sync of groups' offsets. ok is false unless the partition is in the state caughtUp.
+// CaughtUpBounds returns the copy's range of offsets, against which a switch checks the groups' offsets in its final sync. ok is false
+// unless the copy is complete and has been halted for the switch.
 func (p *Partition) CaughtUpBounds() (_ groups.Bounds, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -199,9 +205,12 @@ func (p *Partition) CaughtUpBounds() (_ groups.Bounds, ok bool) {
 	return p.finalBounds(groups.Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: s.Verified, Final: true}, c.since), true
 }
 
-// preparedMustWait reports whether a failover that a switch has stored in advance must still wait. After the switch has moved the clients,
-// only a caughtUp partition may wait, and only until a client needs it. Any other partition must fail over at once, because changes on the
-// source could still reach it. The caller holds mu.
+// preparedMustWait reports whether the partition must still postpone cmd, a failover command that a switch has written to the ledger early.
+// The caller holds mu.
+//
+// Before the switch has moved the clients, the command normally waits for the switch's permission. Afterwards, only a partition whose copy
+// is complete and halted postpones it, until a client needs the partition. Any other partition fails over at once, so that it copies no
+// later changes from the source.
 func (p *Partition) preparedMustWait(cmd *ledger.Command) bool {
 	switch v, role := p.probe.permit, p.eng.store.ClientLocation(p.rec.Mirror).RoleForSeq(cmd.By.Mark); {
 	case v.Seq == cmd.Seq && v.Released:
@@ -222,17 +231,17 @@ func (p *Partition) failoverDue() bool {
 	return e.Prepared() && p.eng.store.ClientLocation(p.rec.Mirror).RoleOf(e).FailoverDue()
 }
 
-// permitDueFailover allows the partition to carry out a switch's failover command, once the switch has moved the clients. It also collects
-// the source's end offset for the failover's report. If this instance didn't halt the partition itself, it reads that offset from the
+// permitDueFailover allows the partition to fail over once a switch has moved the clients. It also makes sure that the source's end offset
+// is known, for the failover's report. If this instance doesn't have that offset, it reads the value that the switch has stored in the
 // ledger. The caller holds mu.
 func (p *Partition) permitDueFailover() {
 	if !p.failoverDue() {
 		return
 	}
 	cmd := p.eng.Store.Partition(p.topic, p.partition).Command
-	// The permit allows the failover, and says for the failover's report whether the copy had caught up. The permit is replaced if it is
-	// for another command. It is also replaced if it has neither the source's end offset nor a reason why that offset is missing. With such
-	// a permit, the report could not say that the copy is complete.
+	// p.probe.permit says whether the failover may go ahead, and whether the copy had caught up. The failover's report needs the latter.
+	// Build a new permit from the ledger in two cases: if the old one is for another command, or if it has neither the source's end offset
+	// nor a reason why that offset is missing.
 	v := p.probe.permit
 	saysNothing := !v.SourceResponded && v.Why == ""
 	if v.Seq != cmd.Seq || saysNothing {

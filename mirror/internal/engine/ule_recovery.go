@@ -23,8 +23,8 @@ func (p *uleRecovery) step(ctx context.Context) error {
 	return p.enterMirroring(ctx)
 }
 
-// resumePoint is the end of a destination log that has just been truncated, with the leader under which the end was determined. Mirroring
-// resumes from this point without reading the log again.
+// resumePoint says where mirroring resumes after the destination's log has been truncated, so that the log need not be read again. It
+// includes the destination's leader, because the point is valid only until that leader changes.
 type resumePoint struct {
 	dst conns.Leader
 	t   destlog.Tail
@@ -53,7 +53,8 @@ func (p *afterTruncation) enterMirroring(ctx context.Context) error {
 	return nil
 }
 
-// resumeOrRecover resumes copying at the truncation offset, if that offset is known. Otherwise a recovery finds the end of the log first.
+// resumeOrRecover resumes mirroring after the destination's log has been truncated. If this instance knows where the log now ends, copying
+// starts there at once. Otherwise the partition first reads the log to find its end.
 func (p *afterTruncation) resumeOrRecover() {
 	p.mu.Lock()
 	next := p.pending

@@ -2,9 +2,9 @@ package engine
 
 import "github.com/lockstep-kafka/lockstep/internal/ledger"
 
-// SetFrontEpochRaise tells the engine that a front adds raise to the source's leader epochs. The engine then keeps the leader epochs that
-// clients see on the destination above the raised ones. This is needed because the front's clients may move to the destination before these
-// partitions fail over (W11).
+// SetFrontEpochRaise sets the amount that a front adds to the source's leader epochs in its responses. The front's clients may move to the
+// destination before the engine's partitions fail over, and must not see a lower epoch there (W11). So the engine raises the epochs that
+// clients see on the destination by that amount too.
 func (e *Engine) SetFrontEpochRaise(raise int32) {
 	if e.frontEpochRaise.Swap(raise) >= raise {
 		return

@@ -19,10 +19,14 @@ type Journal interface {
 	TxnJournal
 	ProducerJournal
 	Protects(topic string) bool
-	// Excepts reports whether fronts skip the hold for a protected partition until its copy has caught up.
+	// Excepts reports whether a protected partition is exempt from the hold for now. Such an exemption ends when the partition's copy has
+	// caught up.
 	Excepts(k partkey.Key) bool
-	// Claim announces in the journal that this instance has taken the partition over. Anything that earlier instances write about the
-	// partition afterwards is ignored. promised is the highest offset up to which they have reported that both clusters have the records.
+	// Claim announces in the journal that this instance now mirrors the partition. The journal ignores later reports from the partition's
+	// earlier instances. history identifies the version of the log.
+	//
+	// token identifies the announcement in this instance's own reports. promised is the highest offset that an earlier instance has
+	// reported as present on both clusters.
 	Claim(ctx context.Context, k partkey.Key, history string) (token uint64, promised int64, err error)
 	// Voided reports whether the takeover with this token is known to be no longer valid.
 	Voided(k partkey.Key, token uint64) bool
@@ -39,9 +43,9 @@ type journalTakeover struct {
 	failingSince time.Time // when the unsuccessful tries to announce a takeover began
 }
 
-// takeoverTimeout is how long a recovery or a failover tries to announce in the zero-loss journal that this instance has taken the
-// partition over. Mirroring without that announcement is safer than not mirroring. If the partition's previous instance meanwhile reports
-// more records as copied, a failover's report detects that.
+// takeoverTimeout is how long an instance tries to tell the fronts, for zero_loss, that it now mirrors a partition. After that time it goes
+// on regardless, because that is safer than not mirroring. The previous instance could then still report records as copied that stay
+// hidden. A failover detects that, and says so in its report.
 const takeoverTimeout = 5 * time.Second
 
 func historyOf(r *ledger.PartitionState) string {
@@ -57,9 +61,8 @@ func (p *Partition) protected() bool {
 	return p.rec.State != epoch.StateStopped && p.eng.Journal.Protects(p.topic)
 }
 
-// updatePriority sets the pipeline's priority according to whether clients wait for the copy. The priority applies even before this
-// instance has announced in the zero-loss journal that it mirrors the partition, because clients wait for that announcement too. The caller
-// holds mu.
+// updatePriority gives the partition's copying a higher priority if fronts hold clients' responses back for it. That applies even before
+// this instance has told the fronts that it mirrors the partition, because clients wait for that step too. The caller holds mu.
 func (p *Partition) updatePriority() {
 	switch {
 	case p.eng.Journal == nil:
@@ -80,8 +83,8 @@ func (p *Partition) takeoverDue() bool {
 	case p.takeover.token == 0:
 		return true // No takeover has been announced yet.
 	case p.takeover.history != historyOf(p.rec):
-		// The log has been truncated or replaced since the takeover, so the progress reported under the takeover's token is no longer
-		// valid.
+		// The log has been truncated or replaced since this instance announced that it mirrors the partition. A new announcement is needed,
+		// so that fronts discard the progress reported so far.
 		return true
 	}
 	return p.eng.Journal.Voided(p.Key(), p.takeover.token)
@@ -96,12 +99,13 @@ func (p *Partition) takeoverComesFirst() bool {
 	if !readsLog || !p.takeoverDue() {
 		return false
 	}
-	// If the journal stays unreachable, the partition goes on without a takeover.
+	// If the announcement has been failing for takeoverTimeout, the partition goes on without it.
 	return p.takeover.failingSince.IsZero() || time.Since(p.takeover.failingSince) < takeoverTimeout
 }
 
-// announceTakeover announces in the zero-loss journal that this instance has taken the partition over. The announcement is used only after
-// a ledger write has succeeded too. That write proves that the partition had not moved on to yet another instance before the announcement.
+// announceTakeover tells the fronts, through the zero-loss journal, that this instance now mirrors the partition. It then writes to the
+// ledger, which fails if the partition has meanwhile passed to another instance. This instance reports its progress to the fronts only
+// after both steps have succeeded.
 func (p *Partition) announceTakeover(ctx context.Context) error {
 	p.mu.Lock()
 	history := historyOf(p.rec)
@@ -125,8 +129,9 @@ func (p *Partition) announceTakeover(ctx context.Context) error {
 	return nil
 }
 
-// FollowJournal checks again whether zero_loss protects the partition, and whether its takeover in the journal is still valid. It wakes the
-// partition if a new takeover is needed.
+// FollowJournal is polled to apply changes of zero_loss to the partition, and reports whether zero_loss protects it. For a protected
+// partition, this instance must have told the fronts that it does the mirroring. If that announcement is missing or no longer valid,
+// FollowJournal makes the partition's goroutine send a new one.
 func (p *Partition) FollowJournal() (protected bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -144,8 +149,8 @@ func (p *Partition) FollowJournal() (protected bool) {
 	return p.protected()
 }
 
-// SafeProgress is a report for the zero-loss journal: the offset up to which both clusters have a partition's records. It includes the
-// token that identifies the instance that currently mirrors the partition. Fronts use the report to release producers' acknowledgements.
+// SafeProgress is a report that says up to which offset both clusters have a partition's records. With zero_loss, fronts use these reports
+// to release producers' acknowledgements. The token lets fronts ignore reports from an instance that no longer mirrors the partition.
 type SafeProgress struct {
 	pipeline.SafeOffsets
 	Token    uint64
@@ -165,7 +170,8 @@ func (p *Partition) SafeProgress() (r SafeProgress, ok bool) {
 	return r, ok
 }
 
-// Stalled reports whether the partition is in recovery while fronts hold clients' responses back for it.
+// Stalled reports whether fronts hold clients' responses back for the partition while it copies nothing, because it must first find the end
+// of the destination's log again.
 func (p *Partition) Stalled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -173,9 +179,11 @@ func (p *Partition) Stalled() bool {
 	return is[recovering](p.state) && p.pipe.Held()
 }
 
-// unreachedByClients reports whether a protected partition is new on the destination, and no client can be writing to it. That is the case
-// if all clients have used the source for longer than a write can be in flight. LOG_ALIGNMENT then need not wait for the other instances,
-// one of which may have died (H10).
+// unreachedByClients reports whether no client can be writing to a new destination partition that zero_loss protects. That is so if all
+// clients have used the source for longer than a write can be in flight.
+//
+// LOG_ALIGNMENT normally waits until every instance has finished its clients' writes, which is slow if an instance has died. If the result
+// is true, it skips that wait (H10).
 func (p *Partition) unreachedByClients() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

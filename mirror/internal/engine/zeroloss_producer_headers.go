@@ -17,8 +17,9 @@ type ProducerJournal interface {
 	Written(k partkey.Key, history string) producers.Set
 }
 
-// UnsentHeaders returns an entry for the zero-loss journal that contains only the producers' batch headers that the journal still lacks.
-// The batches are not written to the destination until [Partition.HeadersStored] is called.
+// UnsentHeaders returns the producer ids and sequence numbers of newly fetched batches, as an entry for the zero-loss journal. A failover
+// needs them so that the source's producers can continue on the destination. The batches are not written to the destination until
+// [Partition.HeadersStored] is called.
 func (p *Partition) UnsentHeaders() (m zeroloss.Progress, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -34,22 +35,24 @@ func (p *Partition) UnsentHeaders() (m zeroloss.Progress, ok bool) {
 	}, true
 }
 
-// HeadersStored tells the partition that the journal has the headers, so that their batches can be written to the destination.
+// HeadersStored is called when the producer ids and sequence numbers from [Partition.UnsentHeaders] are stored durably. Their batches can
+// then be written to the destination. They had to wait, because a failover must know the producer of every copied batch.
 func (p *Partition) HeadersStored() {
 	p.producers.StoreSucceeded()
 	p.pipe.ResumeWriting()
 }
 
-// HeadersFailed tells the partition that the headers in m could not be written to the journal, so they count as unsent again. If waive is
-// set, batches don't wait for the journal until HeadersStored is next called.
+// HeadersFailed is called when m, a result of [Partition.UnsentHeaders], could not be stored. UnsentHeaders will then return the same
+// producer ids and sequence numbers again. Normally, their batches go on waiting. If waive is set, batches are written to the destination
+// anyway. The next call of HeadersStored ends that exception.
 func (p *Partition) HeadersFailed(m zeroloss.Progress, waive bool) {
 	p.producers.StoreFailed(&m.Headers.HeaderUpdate, waive)
 	p.pipe.ResumeWriting()
 }
 
-// loadJournalHeaders adds the producers' batch headers from the zero-loss journal to the table of producers. It must run before the ledger
-// note about the source's producers is built. This instance has already read the journal to its end, when it announced that it had taken
-// the partition over.
+// loadJournalHeaders loads the producer ids and sequence numbers that were stored for zero_loss, including those from the partition's
+// earlier instances. A failover must call it before it stores the producers' state in the ledger. It needs no I/O, because this instance
+// read the zero-loss journal to its end when it took the partition over.
 func (p *stopping) loadJournalHeaders() {
 	if p.eng.Journal == nil {
 		return

@@ -27,15 +27,20 @@ type Kind struct {
 	selects func(entity string) bool // selects reports whether the mirror covers an entity, which is a group or a quota's subject.
 	// skipReason returns why a value of a selected entity is not copied, or nil if the value is copied.
 	skipReason func(entity, key string) *gapReason
-	// keepsExisting makes Lockstep set only keys that the destination doesn't have. Lockstep then also removes its copies when they are no
-	// longer selected, as with ACLs. If keepsExisting is false, the source's value overwrites the destination's, as with topic configs.
+	// keepsExisting chooses between two ways of copying. If it is true, Lockstep never overwrites a value that somebody else has set on the
+	// destination. It also removes the values that it has set for an entity once the mirror no longer covers that entity, as with ACLs. If
+	// it is false, the source's value overwrites the destination's, as with topic configs.
 	keepsExisting bool
-	// addDerived adds to want the extra values that the copies require, such as a quota that exempts Lockstep. It may be nil.
+	// addDerived adds values to want that the source doesn't have. An example is a high quota for Lockstep, so that a copied default quota
+	// doesn't throttle the mirror. The parameter here has all values of the destination, and ours has those that Lockstep has set.
+	// addDerived may be nil.
 	addDerived func(want, here, ours Values)
 	// rename translates user names to the destination's. It is nil if both clusters use the same names.
 	rename         func(planInput, gapSet) planInput
 	describeEntity func(entity string) string
-	remedySuffix   string // remedySuffix is appended to a remedy, and says how to turn the copying off instead.
+	// remedySuffix ends the advice in a message about a value that can't be copied. It offers the operator an alternative, such as ", or
+	// set copy_quotas to never".
+	remedySuffix string
 }
 
 // refusals holds the errors with which the destination has refused config changes. The keys are the entity (a group or a quota's subject)
@@ -45,10 +50,11 @@ type refusals = map[string]map[string]error
 // configAPI is the set of Kafka admin requests that read and change one kind of config on a cluster. It is implemented for group configs
 // and for client quotas.
 type configAPI interface {
-	// readFromSource returns the values of the selected entities (groups or quota subjects). If most is not 0, it may read only that many
-	// entities, and skip the rest. known holds the entities that had values before.
+	// readFromSource returns the configs of the groups, or the quotas, that the mirror covers. A non-zero argument most allows
+	// readFromSource to read only that many entities (groups or quota subjects), and skip the rest. The argument known holds the values
+	// that earlier syncs have copied, so that their entities can be read again.
 	readFromSource(ctx context.Context, cl *kgo.Client, known Values, most int) (readResult, error)
-	// readFromDestination returns at least the values of the entities and keys that occur in the argument some.
+	// readFromDestination returns the destination's current values for the given entities and keys. It may return further values too.
 	readFromDestination(ctx context.Context, cl *kgo.Client, some ...Values) (readResult, error)
 	alter(ctx context.Context, cl *kgo.Client, changes map[string]topicrules.Plan, validateOnly bool) (refusals, error)
 }
@@ -79,8 +85,8 @@ type Mirror struct {
 	Moved func(entity string) bool
 }
 
-// readMemory reads from the ledger which values the mirror and its waves have set. If their ledger entries disagree about a key, the entry
-// that matches the destination's current value is used.
+// readMemory reads from the ledger which group configs or quotas Lockstep has set on the destination. It merges the mirror's ledger entry
+// with the entries of its waves. If these have different values for the same config, the value that the destination has now is used.
 func (k *Kind) readMemory(m Mirror, dstValues Values) (confignote.Entities, error) {
 	all := confignote.Entities{Set: Values{}, Was: Values{}}
 	merge := func(into, from Values) {
@@ -109,8 +115,8 @@ type Diff struct {
 	// InStep is the number of the source's values that the destination has already. Changes is the number of changes to apply.
 	InStep, Changes int
 	Gaps            []Gap
-	// Kept lists the entities whose configs stay on the destination although they are gone from the source. That happens when the source
-	// loses many entities at once.
+	// Kept lists the groups or quota subjects whose configs are gone from the source, but stay on the destination. Lockstep keeps them if
+	// many disappear at once, because that may be an accident.
 	Kept []string
 	// NotCompared is true if nothing could be compared. Gaps then contains the reason.
 	NotCompared bool
@@ -127,7 +133,8 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		}
 		return &Diff{NotCompared: true, Gaps: gapSet{k.unreadableReason(role, err): {"the source's " + string(k.Name)}}.list()}, nil
 	}
-	before, _ := k.readMemory(m, nil) // An error is handled at the second call, below.
+	// The error is ignored here, because readMemory is called again below, and its error is handled there.
+	before, _ := k.readMemory(m, nil)
 	src, reverse, err := k.readSource(ctx, m, before.Set)
 	if err != nil {
 		return notCompared(source, err)
@@ -145,8 +152,8 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 			return notCompared(destination, err)
 		}
 	}
-	// The ledger is read again, because another instance may have stored and set a value meanwhile. That value must not be mistaken for the
-	// destination's own.
+	// The ledger is read again, because another instance may have copied a value to the destination meanwhile. That instance has listed the
+	// value in the ledger first. With the older list, the value would look as if somebody other than Lockstep had set it.
 	f.memory, err = k.readMemory(m, dst.values)
 	if err != nil {
 		r := gapReason{
@@ -188,8 +195,9 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 	return d, nil
 }
 
-// readSource reads the source's values, and what the mirror in the opposite direction has copied to the source. It retries if that mirror
-// has changed a copy during the read, because the copy could be mistaken for the source's own value.
+// readSource reads the source's group configs or quotas. It also returns which of them a mirror in the opposite direction has written to
+// the source. If that list changes during the read, readSource reads again. Otherwise a value that the opposite mirror has just written
+// could be mistaken for one that an operator has set.
 func (k *Kind) readSource(ctx context.Context, m Mirror, known Values) (src readResult, reverse ReverseCopies, err error) {
 	for {
 		if m.Reverse != nil {
@@ -257,7 +265,9 @@ func (k *Kind) Apply(ctx context.Context, m Mirror, d *Diff, from string, w *led
 	if err := w.PutNotes(ctx, d.plan.memory.Notes(m.Notes, string(k.Name), m.Name)...); err != nil {
 		return err
 	}
-	var waveTombstones []*ledger.Note // The waves' ledger entries are deleted only after the mirror's entry is stored.
+	// Earlier releases kept a ledger entry for each wave. Their content is now part of the mirror's entry, so they are deleted, but only
+	// after that entry is stored.
+	var waveTombstones []*ledger.Note
 	for _, wave := range m.Waves {
 		waveTombstones = append(waveTombstones, confignote.Entities{}.Notes(m.Notes, string(k.Name), wave)...)
 	}

@@ -24,7 +24,8 @@ type Gap struct {
 	Cause, Remedy string
 	// Denied is "source" or "destination" if Lockstep's user lacks a permission on that cluster. Remedy is then empty.
 	Denied string
-	// Fault is true if Lockstep is configured to copy the missing values.
+	// Fault is true if Lockstep is configured to copy the missing values, but is unable to. Only such a Gap becomes a warning of the
+	// running mirror.
 	Fault bool
 }
 

@@ -8,8 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
-// A plan, and the values that it stores in the ledger, use only the destination's user names. So the user names in the source's quotas are
-// translated first. The same is done for the quotas that the mirror in the opposite direction has set on the source.
+// A user may have different names on the two clusters. Lockstep compares quotas, and lists them in the ledger, only under the destination's
+// user names. So the code in this file first translates the names in the source's quotas. It also translates the list of quotas that a
+// mirror in the opposite direction has written to the source.
 
 // withUser returns the quota entity with its user replaced by name.
 func withUser(entity, name string) string {
@@ -18,8 +19,9 @@ func withUser(entity, name string) string {
 	return w.String()
 }
 
-// toDestinationNames translates the user names in the source's quotas to the destination's. unmapped holds the quotas of the selected users
-// that have no name at the destination.
+// toDestinationNames translates the user names in the source's quotas to the destination's, according to the users file. The result
+// unmapped holds the quotas of the users for which the file has no translation. It omits Lockstep's own quotas, and those of principals
+// that are excluded from copying.
 func (q quotaAPI) toDestinationNames(all Values) (renamed, unmapped Values) {
 	renamed = Values{}
 	unmapped = Values{}
@@ -52,9 +54,12 @@ func (q quotaAPI) rename(f planInput, g gapSet) planInput {
 		}, showQuota(entity))
 	}
 
-	// This mirror's destination may hold the originals of quotas that the opposite mirror once copied. This mirror treats those originals
-	// as set by Lockstep. If a user has been removed from the users file, the mirror must forget that user's originals, or it would delete
-	// them (I40). Without an entry in the users file, a copy can be matched to its original only by an equal value.
+	// Before the clients moved, a mirror in the opposite direction may have copied a quota from this destination to this source. This
+	// mirror then lists the original on the destination as set by Lockstep, so that changes of the copy reach it.
+	//
+	// If the user is later removed from the users file, the copy can't be translated, and seems to be gone from the source. This mirror
+	// would then delete the original (I40). So such originals are removed from the list. Without a translation, they can be recognised only
+	// by having the same value as the copy.
 	f.Copied, orphans = q.toDestinationNames(f.Copied)
 	copies := map[[3]string]bool{}
 	for entity, values := range orphans {
@@ -72,7 +77,9 @@ func (q quotaAPI) rename(f planInput, g gapSet) planInput {
 	}
 	f.memory.Set = set
 
-	// If a change of the users file moves quotas to other user names, those quotas don't count as lost on the source.
+	// If many quotas disappear from the source at once, Lockstep suspects an accident and keeps their copies. A change of the users file
+	// looks the same, because quotas move to other user names. So the quotas that appear under new names are subtracted from those that
+	// have disappeared.
 	arrived, keepsLost := 0, f.keepsLost
 	for entity := range f.src {
 		if len(f.dst[entity]) == 0 && parseEntity(entity)[user] != "" && q.selects(entity) {

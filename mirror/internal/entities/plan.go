@@ -19,17 +19,21 @@ type planInput struct {
 	moved    map[string]bool // the entities whose clients already use the destination
 	memory   confignote.Entities
 	ReverseCopies
-	// keepsLost reports whether the copies must be kept although the source has lost the originals. gone is the number of lost entities,
-	// and all is the number of copied entities.
+	// keepsLost reports whether configs that have disappeared from the source must stay on the destination, because their removal may be an
+	// accident. gone is the number of groups or quota subjects that have lost their configs, and all is the number whose configs Lockstep
+	// has copied.
 	keepsLost func(gone, all int) bool
 }
 
 // ReverseCopies describes the group configs or quotas that the mirror in the opposite direction has copied from this mirror's destination
 // to its source. It lets this mirror tell such copies from the source's own values.
 type ReverseCopies struct {
-	Copied   Values
-	Outdated Values // Outdated holds earlier copied values, which the source still has until their pending change is applied.
-	Runs     bool   // Runs is true if the opposite mirror is still copying, because other topics are mirrored in that direction.
+	Copied Values
+	// The opposite mirror stores a new value in the ledger before it writes the value to this mirror's source. Outdated holds the previous
+	// values, which the source still has until that write.
+	Outdated Values
+	// Runs is true if the opposite mirror is still copying. That happens while some topics are mirrored in each direction.
+	Runs bool
 }
 
 // plan lists the changes to the destination's group configs or quotas that one sync must make, and the values to store in the ledger as set
@@ -37,13 +41,15 @@ type ReverseCopies struct {
 type plan struct {
 	changes map[string]topicrules.Plan
 	memory  confignote.Entities // the values that Lockstep has set; must be stored in the ledger before any change
-	kept    []string            // the entities whose copies are kept although the source has lost them, sorted
-	inStep  int                 // the number of the source's values that the destination has already
-	gaps    gapSet
+	// kept lists, in sorted order, the groups or quota subjects whose configs have disappeared from the source and still stay on the
+	// destination.
+	kept   []string
+	inStep int // the number of the source's values that the destination has already
+	gaps   gapSet
 }
 
-// plan compares the clusters' values, and returns the changes to make. It removes only values that Lockstep has set, and that nobody has
-// changed since (I40).
+// plan compares the group configs or quotas of the two clusters, and returns the changes to make on the destination. It removes only values
+// that Lockstep has set, and that nobody has changed since (I40).
 func (k *Kind) plan(f planInput) *plan {
 	p := &plan{changes: map[string]topicrules.Plan{}, memory: confignote.Entities{Set: Values{}, Was: Values{}}, gaps: gapSet{}}
 	if k.rename != nil {
@@ -89,9 +95,11 @@ func (k *Kind) plan(f planInput) *plan {
 	return p
 }
 
-// ownedValues returns the destination's values that are treated as set by Lockstep, and that Lockstep may therefore change or remove. After
-// the clients have moved, these include values that were once copied from the destination to the source. So if such a copy is changed or
-// removed, the same happens to its original.
+// ownedValues returns the destination's group configs or quotas that Lockstep may change or remove. These are the values that Lockstep has
+// set.
+//
+// There is a second case. Before the clients moved, a mirror in the opposite direction may have copied a value from this destination to
+// this source. The destination's value is then included too, so that a later change or removal on the source reaches it.
 func (k *Kind) ownedValues(f planInput) Values {
 	ours := Values{}
 	for entity, values := range f.dst {
@@ -101,7 +109,9 @@ func (k *Kind) ownedValues(f planInput) Values {
 			case f.unknown[entity]:
 				// The entity's values could not be read from one cluster, so none of them may be changed.
 			case follows:
-				ours.Put(entity, key, v) // The value was copied to the source, and changes are now made to that copy.
+				// Before the clients moved, this value was copied to the cluster that is now the source. Operators now change it there, so
+				// Lockstep must be able to update it here.
+				ours.Put(entity, key, v)
 			case f.memory.Set.Has(entity, key, v), f.memory.Was.Has(entity, key, v):
 				// According to the ledger, Lockstep has set this value, so nobody else has changed it since (I40). Set has the latest value
 				// that Lockstep wrote. Was has the value before that, in case the latest change was not applied.
@@ -112,11 +122,13 @@ func (k *Kind) ownedValues(f planInput) Values {
 	return ours
 }
 
-// followsCopy reports whether a value on the destination was once copied to the source, and must now be updated from that copy.
+// followsCopy reports whether Lockstep may update the destination's group config or quota v, although Lockstep didn't set it. That is the
+// case if a mirror in the opposite direction copied v to this mirror's source, before the clients moved there. Changes are now made on the
+// source, and must reach the destination.
 func (k *Kind) followsCopy(f *planInput, entity, key, v string) bool {
 	switch {
 	case f.Runs:
-		return false // The opposite mirror is still copying, so changes go from the original to the copy.
+		return false // A mirror still copies from this destination to this source, so the destination's value takes precedence.
 	case !f.Copied.Has(entity, key, v):
 		return false // The opposite mirror has not copied this value.
 	}
@@ -139,8 +151,8 @@ func (k *Kind) wantedValues(f planInput, ours Values, p *plan) Values {
 			_, set := f.dst[entity][key]
 			mine, isOurs := ours[entity][key]
 			why := k.skipReason(entity, key)
-			// Somebody other than Lockstep has set the key on the destination. With keepsExisting, as for quotas, Lockstep never overwrites
-			// such a value. why is nil unless the value is skipped for another reason.
+			// With keepsExisting, as for quotas, Lockstep never overwrites a value that somebody else has set on the destination. That is
+			// reported as the reason for skipping the value, unless there is a reason already.
 			ownValueWins := k.keepsExisting && set && !isOurs
 			if why == nil && ownValueWins {
 				why = &gapReason{
@@ -150,7 +162,8 @@ func (k *Kind) wantedValues(f planInput, ours Values, p *plan) Values {
 			}
 			switch {
 			case f.Runs && (f.Copied.Has(entity, key, v) || f.Outdated.Has(entity, key, v)):
-				// The source's value is only a copy, and must not undo a change of its original on the destination.
+				// A mirror in the opposite direction is running, and has written this value to the source. Copying the value back could
+				// undo a newer change on the destination.
 				if isOurs {
 					want.Put(entity, key, mine)
 				}
@@ -164,8 +177,8 @@ func (k *Kind) wantedValues(f planInput, ours Values, p *plan) Values {
 	return want
 }
 
-// keptEntities returns the entities that have lost all their values on the source, if their copies on the destination must be kept.
-// Otherwise it returns nil.
+// keptEntities returns the groups or quota subjects whose configs have all disappeared from the source, but must stay on the destination.
+// They must stay if many have disappeared at once, until an operator accepts the loss. Otherwise keptEntities returns nil.
 func (k *Kind) keptEntities(f planInput, ours Values) (gone []string) {
 	all := 0
 	for entity := range ours {
@@ -184,7 +197,7 @@ func (k *Kind) keptEntities(f planInput, ours Values) (gone []string) {
 	return gone
 }
 
-// removeChange removes a change that the destination would refuse from the plan.
+// removeChange takes the change of one config out of the plan. It is called if the destination would refuse that change.
 func (p *plan) removeChange(entity, key string) {
 	c := p.changes[entity]
 	if _, alters := c.Alter[key]; alters {

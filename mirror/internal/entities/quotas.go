@@ -40,7 +40,8 @@ const (
 	address  = "ip"
 )
 
-// anonymous is the user name of all clients without a login. So even if Lockstep has this name, other clients may share it.
+// anonymous is the user name that brokers give all clients without a login. If Lockstep has no login, it has this name too. A quota for
+// this user is still not treated as Lockstep's own, because it applies to the other clients as well.
 const anonymous = "ANONYMOUS"
 
 // quotaEntity identifies the clients to which a quota applies. It maps each entity type (user, client-id or ip) to a name. An empty name
@@ -107,8 +108,8 @@ type quotaAPI struct {
 	names principals.Translator
 }
 
-// selects reports whether the mirror covers a quota's entity, which must have the destination's user name. The quotas of excluded
-// principals, and the quotas that are meant for Lockstep, are not covered.
+// selects reports whether the mirror copies the quotas of entity. It doesn't copy the quotas of excluded principals, nor those that are
+// meant for Lockstep. The caller must first translate the user name in entity to the destination's.
 func (q quotaAPI) selects(entity string) bool {
 	w := parseEntity(entity)
 	name := w[user]
@@ -117,14 +118,16 @@ func (q quotaAPI) selects(entity string) bool {
 		return false
 	case name == "":
 		return true
-	case q.names.Renames(): // No entry of the users file contains one of Lockstep's users, so they need no check here.
+	case q.names.Renames():
+		// There is a users file, so only the users that it lists are copied. The file never lists Lockstep's own users, so they need no
+		// separate check.
 		principal, ok := q.names.AtSource(principals.User + name)
 		return ok && !q.names.Excluded(q.Exclude, principal)
 	}
 
-	// A quota for just Lockstep's user is meant for Lockstep, and a copy could throttle the mirror. There are two exceptions, which are
-	// copied. A quota for that user with a client id may be an application's. A quota for the anonymous user applies to all clients without
-	// a login.
+	// A quota that names Lockstep's user is meant for Lockstep, and is not copied, because the copy could throttle the mirror. There are
+	// two exceptions. If the quota also names a client id, it may be meant for an application that shares the user. And if Lockstep's user
+	// is ANONYMOUS, the quota applies to all clients without a login.
 	lockstepsUser := name == q.User || name == q.SourceUser
 	if lockstepsUser && name != anonymous && w[clientID] == "" {
 		return false
@@ -184,7 +187,8 @@ func stringOrEmpty(s *string) string {
 	return *s
 }
 
-// errWouldThrottle is the reason why a default quota is not set if the destination has refused the quota that exempts Lockstep.
+// errWouldThrottle says why a default quota is not copied. A default quota would throttle Lockstep too, so Lockstep first gives itself a
+// higher quota. This error means that the destination has refused that higher quota.
 var errWouldThrottle = errors.New("it would throttle Lockstep, whose exemption was refused")
 
 // alter first sets the quotas that exempt Lockstep from default quotas, and then the other quotas. If an exemption is refused, alter sets
@@ -204,7 +208,8 @@ func (q quotaAPI) alter(ctx context.Context, cl *kgo.Client, changes map[string]
 		return nil, err
 	}
 	if len(refused) > 0 && !anyDenied(refused) {
-		// If a permission is missing, the other changes fail too, and the missing permission is the more useful error.
+		// An exemption was refused, so the quotas that would throttle Lockstep are not sent. If the cause is a missing permission, this
+		// step is skipped. Those quotas are then refused too, and the operator sees the missing permission instead of errWouldThrottle.
 		throttling := maps.Clone(rest)
 		maps.DeleteFunc(throttling, func(entity string, _ topicrules.Plan) bool { return !q.appliesToLockstep(parseEntity(entity)) })
 		maps.DeleteFunc(rest, func(entity string, _ topicrules.Plan) bool { return q.appliesToLockstep(parseEntity(entity)) })

@@ -8,8 +8,8 @@ import (
 )
 
 // A default quota applies to Lockstep too, and Lockstep writes as much as all producers together. So before it copies a default quota,
-// Lockstep gives itself a quota that takes precedence. That quota is for the combination of Lockstep's user and client id, because any
-// client can use the client id, and applications may share the user.
+// Lockstep gives itself a quota that takes precedence. That quota must exempt nobody else, so it names both Lockstep's user and its client
+// id. Neither is enough alone: any client can use the client id, and applications may share the user.
 
 // unlimited is a quota value above any real rate or percentage, and low enough not to overflow in the brokers' arithmetic.
 const unlimited = "1000000000000"
@@ -47,8 +47,8 @@ func (q quotaAPI) appliesToLockstep(w quotaEntity) bool {
 	return w[clientID] == "" || slices.Contains(clientid.Own(), w[clientID])
 }
 
-// addExemptions adds to want the quotas that exempt Lockstep from the copied quotas. With them, Lockstep has the same limits as if no quota
-// were copied.
+// addExemptions keeps the copied quotas from throttling Lockstep. The parameter want holds the quotas to set on the destination.
+// addExemptions adds quotas for Lockstep's user and client ids, which give Lockstep the same limits as if nothing were copied.
 func (q quotaAPI) addExemptions(want, dstValues, ours Values) {
 	for _, id := range clientid.Own() {
 		ranks := q.entitiesByPrecedence(id)

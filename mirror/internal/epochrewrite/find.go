@@ -1,13 +1,13 @@
-// Package epochrewrite rewrites stranded batches. These are mirrored batches that the destination has acknowledged under a new leader
-// epoch, before Lockstep knew of that epoch.
+// Package epochrewrite rescues mirrored batches that the destination has acknowledged under a new leader epoch, before Lockstep knew of
+// that epoch. The code calls them stranded batches.
 //
-// A Produce request contains no leader epoch, so a broker that is re-elected as leader goes on appending. But Lockstep hides such batches
-// from clients, because a new leader may lack the preceding batches (F4a). Lockstep divides a log into numbered ranges, called spans, and
-// writes to the last span. A batch is visible only if its header has the span's number (the generation), and it was written under the
-// span's leader epoch.
+// Lockstep divides a log into ranges, called spans, and writes to the last span. Clients see only the batches that were written under the
+// leader epoch at which their span began. The reason is that an election can lose the end of a log, so later batches might follow a gap
+// (F4a).
 //
-// So the batches of the new epoch are hidden, although the verdict has counted them as copied. The source may be lost by now. A recovery
-// and a failover therefore read these batches from the destination's own log, and write them again in a new span (H31).
+// A Produce request contains no leader epoch. So if the same broker is elected again, it goes on acknowledging the mirror's batches. The
+// verdict counts these batches as copied, although they are hidden, and the source may be lost by now. So before mirroring resumes, and in
+// a failover, Lockstep reads them from the destination's own log and writes them again in a new span (H31).
 //
 // find.go determines which batches continue the visible log without a gap, and rewrite.go copies them.
 package epochrewrite
@@ -25,16 +25,17 @@ import (
 // batch's header.
 type ackedEnd struct{ pEnd, sourceEnd int64 }
 
-// sequence is a series of mirrored batches that are hidden from clients because the destination appended them under a new leader epoch. It
-// accepts batches for as long as they continue the visible log without a gap. Only such batches can safely be written again.
+// sequence is a series of hidden batches that can safely be made visible by appending them again. Lockstep hides the batches that the
+// destination appends under an unexpected leader epoch, because the election may have lost earlier batches. A sequence accepts such batches
+// for as long as none is missing in between.
 //
 // The header of each mirrored batch stores the size of the hole before the batch, in source offsets. An exact size proves that no batch is
-// missing in between. A large hole is stored only as "255 or more". That proves nothing for a new leader's first batch, because the leader
-// may have lost the preceding batch.
+// missing. A large hole is stored only as "255 or more". That proves nothing for a new leader's first batch, because the leader may have
+// lost the preceding batch.
 //
 // Such a first batch is accepted on two conditions. It must directly follow the preceding batch in the broker's log. And the destination
-// must have acknowledged this batch or a later one. The acknowledgement is proof, because the mirror accepts no offset below the offset
-// that it expects.
+// must have acknowledged this batch or a later one. If the leader had lost batches, its Produce response would have had too low a base
+// offset, which the mirror doesn't count as an acknowledgement.
 type sequence struct {
 	log   *epoch.Log
 	acked []ackedEnd
@@ -48,23 +49,25 @@ type sequence struct {
 	provenEnd       int64 // provenEnd is the broker's offset up to which the sequence is certain to be complete, or 0.
 }
 
-// newSequence returns an empty sequence that begins after the last visible batch. It returns nil if batches may be missing before that
-// point, because clients would then get a log with a gap. got is the result of reading the end of the destination's log again.
+// newSequence begins the search for hidden batches that continue the visible log without a gap. The argument got says where the visible
+// batches end in the destination's log. newSequence returns nil if batches may be missing before that point, because clients would then get
+// a log with a gap.
 func newSequence(l *epoch.Log, got *epoch.Recovered, known []ackedEnd) *sequence {
 	o := l.Open()
 	if got.Gap {
 		return nil // A batch was read whose predecessor is missing.
 	}
 	if got.Position < o.VStart && !endsAsStored(l, got.LivePEnd) {
-		// The part of the log that the mirror is now writing has no visible batch, and the destination has lost the last batches before
-		// that part.
+		// No batch has become visible since the mirror last began a new span (a range of the log). And the destination has lost the last
+		// batches of the span before it.
 		return nil
 	}
 	return &sequence{log: l, acked: known, sourceEnd: got.ChainEnd, pEnd: max(got.LivePEnd, o.PStart), pEpoch: o.PEpoch}
 }
 
-// endsAsStored reports whether the visible batches before the log's last range still end at the offset that was stored when that range
-// began. If so, no record is missing between these batches and the last range.
+// endsAsStored reports whether the destination still has the end of the previous span. A span is a range of the log, and when the mirror
+// begins a new span, it stores where the previous span's visible batches end. endsAsStored compares that stored offset with visibleEnd, at
+// which they end now. Empty spans are skipped.
 func endsAsStored(l *epoch.Log, visibleEnd int64) bool {
 	for _, s := range slices.Backward(l.Spans[:len(l.Spans)-1]) {
 		if s.PEnd != s.PStart {
@@ -74,7 +77,8 @@ func endsAsStored(l *epoch.Log, visibleEnd int64) bool {
 	return true
 }
 
-// accept adds the next batch of the broker's log to the sequence if the batch continues it, and reports whether the batch was added.
+// accept is called for each batch of the broker's log in turn, and reports whether the batch should be appended again to make it visible.
+// The batch must be hidden only because of its new leader epoch, and must follow the batches accepted so far without a gap.
 func (r *sequence) accept(raw protocol.Batch) bool {
 	b := logread.Header(raw)
 	o := r.log.Open()
@@ -84,12 +88,15 @@ func (r *sequence) accept(raw protocol.Batch) bool {
 	case r.ended:
 		return false // An earlier batch has ended the sequence.
 	case v != epoch.Live:
-		// The batch would be hidden even under the expected leader epoch, for example because another writer has written it.
+		// Only batches that are hidden for nothing but their leader epoch are rewritten. This batch is hidden for another reason, for
+		// example because another writer has written it.
 		return false
 	case b.P < r.pEnd:
 		return false // The sequence is already past this offset in the broker's log.
 	case b.PEpoch <= o.PEpoch:
-		return false // The batch was not written under a later leader epoch than the expected one, so it needs no rewriting.
+		// Only batches from after a leader election are rewritten. This batch's leader epoch is not above the one under which the mirror
+		// began writing.
+		return false
 	case b.V < r.sourceEnd:
 		return false // The batch repeats source offsets that the visible log or the sequence already has.
 	}
@@ -110,16 +117,21 @@ func (r *sequence) accept(raw protocol.Batch) bool {
 	return true
 }
 
-// endsBefore reports whether the sequence must end before the batch raw, whose header is b. inexactHole is true if the batch is the first
-// of a new leader, and the hole before it is stored as "255 or more".
+// endsBefore reports whether the batch raw, whose header is b, can't safely follow the batches that r has accepted so far.
+//
+// A mirrored batch's header stores how many source offsets without records precede it, but only up to "255 or more". inexactHole is true if
+// b has that inexact value, and is the first batch after a leader election.
 func (r *sequence) endsBefore(raw protocol.Batch, b *epoch.Batch, inexactHole bool) bool {
 	switch {
 	case raw.NumRecords() == 0 || raw.HasHoles() || raw.LogAppendTime():
 		// The log cleaner or the broker has changed the batch's records or timestamps, so the batch differs from the source's.
 		return true
 	case min(b.V-r.sourceEnd, int64(epoch.HoleMore)) != int64(b.Hole):
-		// The hole size in the batch's header doesn't match the distance to the sequence's end, so a different batch preceded this batch.
+		// The mirror stores in each batch's header how many source offsets lie between the batch and its predecessor. That number doesn't
+		// match the distance to the last accepted batch, so the true predecessor is missing.
 		return true
 	}
-	return inexactHole && b.P != r.pEnd // An inexact hole size proves nothing if other batches lie between this batch and the sequence.
+	// If the header gives the distance to the predecessor only as "255 or more", it can't show that no batch is missing. The batch must
+	// then directly follow the last accepted batch in the broker's log.
+	return inexactHole && b.P != r.pEnd
 }

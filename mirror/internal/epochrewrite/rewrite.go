@@ -22,8 +22,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// LogState is the state of a destination partition's log, as found by reading the log again while no write is in flight. It is the input
-// for rewriting the batches that were acknowledged under a new leader epoch.
+// LogState is the state of a destination partition's log, as read from the broker while no write is in flight. [Rewriter.Rewrite] uses it
+// to find batches that a leader election has left hidden from clients, and that must be appended again to become visible.
 type LogState struct {
 	Log        *epoch.Log
 	Leader     conns.Leader
@@ -33,8 +33,9 @@ type LogState struct {
 	Written    destlog.WriteHistory
 }
 
-// Deps holds the dependencies and settings of a [Rewriter], which writes hidden batches to one destination partition again. The instance
-// that mirrors the partition provides them.
+// Deps holds the dependencies and settings of a [Rewriter] for one destination partition. A Rewriter appends mirrored batches again if a
+// leader election has left them hidden from clients, so that their records are not lost. The instance that mirrors the partition provides
+// the Deps.
 type Deps struct {
 	Dest     *destlog.Reader
 	Logger   *slog.Logger
@@ -45,39 +46,48 @@ type Deps struct {
 	Reserve func(ctx context.Context, gen int16) error
 }
 
-// Result is the outcome of writing hidden batches to the destination again: the layout of the partition's log with the new copies, and the
-// log's new end. Clients see the copies once the caller has stored Log in the ledger.
+// Result describes a destination partition's log after [Rewriter.Rewrite] has appended again the batches that a leader election had left
+// hidden from clients. It has the log's new layout and new end. Clients see the appended batches once the caller has stored Log in the
+// ledger.
 type Result struct {
 	Log  *epoch.Log
 	Tail destlog.Tail
 }
 
-// Rewriter writes hidden batches to the destination again, if they are hidden only because they were acknowledged under an unexpected
-// leader epoch. It keeps state across the attempts of one recovery or failover. The zero value is ready for use.
+// Rewriter rescues mirrored batches that a leader election on the destination has left hidden from clients. Lockstep hides the batches that
+// are appended under an unexpected leader epoch, because the election may have lost earlier batches. If none was lost, the Rewriter appends
+// the hidden batches again, so that they become visible.
+//
+// A Rewriter keeps state across its retries, while a partition resumes mirroring or fails over. The zero value is ready for use.
 type Rewriter struct {
 	mergeRejected bool // the destination has rejected a merged batch
 	givenUp       bool // the destination has also rejected a batch that was not merged
-	// unusedGen is a reserved generation number that the next attempt may reuse, because no batch with this number can reach the log. A
-	// generation number is a 16-bit counter in each mirrored batch's header, which distinguishes the batches of different attempts. Without
-	// the reuse, each attempt would use up a number while the destination refuses all writes.
+	// unusedGen lets a retry reuse the last attempt's generation number. Each attempt puts such a number into its batches' headers, to
+	// distinguish them from those of other attempts. unusedGen is nil unless the destination refused the last attempt's only batch, so that
+	// no batch has the number. Without the reuse, the retries would use up the 16-bit numbers while the destination refuses all writes.
 	unusedGen *int16
 }
 
-// Rewrite copies the stranded batches to the end of the log. These batches are hidden from clients, because the destination acknowledged
-// them under a leader epoch that the mirror did not expect. Rewrite returns nil if there are no such batches. After an error, the caller
-// must read the log again. The caller must not hold a connection of the pool.
+// Rewrite rescues the batches that the destination has acknowledged under a leader epoch that the mirror did not expect. Lockstep hides
+// such batches from clients, because the election may have lost earlier batches. Rewrite checks that none is missing, and appends the
+// batches again under the current epoch, so that they can be shown. It returns nil if there are no such batches.
+//
+// After an error, the caller must read the log again. The caller must not hold a connection from o.Dest.Pool.
 func (k *Rewriter) Rewrite(ctx context.Context, o Deps, r LogState) (*Result, error) {
 	switch open := r.Log.Open(); {
 	case k.givenUp:
-		return nil, nil // An earlier attempt has failed permanently, although it merged no batches.
+		return nil, nil // The destination has rejected the batches for good, both merged into larger batches and one by one.
 	case open.Kind != epoch.Mirrored:
 		return nil, nil // Only mirrored batches are rewritten, and the log's last range is not a mirrored one.
 	case open.PEpoch == r.Leader.Epoch:
-		return nil, nil // The leader epoch has not changed since the mirror began to write the current range of the log.
+		// The destination has had no leader election since the mirror began writing, so no batch is hidden because of its leader epoch.
+		return nil, nil
 	case r.Ends.Bound >= r.Ends.End:
 		return nil, nil // No batch was written under a later leader epoch than the expected one.
 	case r.Written.Known && r.Written.Tail.Under == open.Gen && r.Written.Tail.P <= r.Ends.Bound:
-		return nil, nil // No batch under a later leader epoch was acknowledged, so no such batch has been counted as copied.
+		// No batch was acknowledged after the leader election. Any such batches in the log were never reported as copied, so they need no
+		// rescue.
+		return nil, nil
 	case o.Dest.Compacted && r.Recovered.Dead.Any():
 		return nil, nil // A compacted log with hidden batches is rebuilt instead (H1).
 	}
@@ -115,22 +125,23 @@ func (k *Rewriter) Rewrite(ctx context.Context, o Deps, r LogState) (*Result, er
 	o.Logger.Info("batches that were confirmed under a new leader epoch are written again",
 		"from", x.log.Open().VStart, "to", x.tail.VEnd, "epoch", r.Leader.Epoch)
 	for _, t := range r.ackedTails() {
-		// The position stays beyond any transaction markers after the last batch, because consumers may already have moved past those
-		// offsets.
+		// On the source, transaction markers may follow the last rewritten batch. If the mirror's read position had already passed them, it
+		// stays there, because consumers may have moved past those offsets too.
 		if t.P == found.provenEnd && t.VEnd == x.tail.VEnd && t.Position > x.tail.Position {
 			x.tail.Position = t.Position
 			x.tail.Epoch = t.Epoch
 			x.tail.OpenAt = t.OpenAt
 		}
 	}
-	// The old leader epoch history is complete, because the mirror sends or skips a batch only after storing its epoch in the ledger.
+	// The new log takes the source's leader epoch history from the log before the rewrite. That history covers the rewritten batches too,
+	// because the mirror sends or skips a batch only after storing its epoch in the ledger.
 	x.log.Chain = r.Log.Chain.Truncate(x.tail.Position)
 	return &Result{x.log, x.tail}, nil
 }
 
-// ackedTails returns up to two positions up to which the destination has acknowledged batches, in the part of the log that is now being
-// written. One position is from this instance's own writes. The other is from the checkpoint in the ledger, which an earlier instance may
-// have stored.
+// ackedTails returns how far the destination is known to have acknowledged the mirror's batches. There are at most two results. One is from
+// this instance's own writes. The other is from the checkpoint in the ledger, which an earlier instance may have stored. A result is left
+// out if it predates the log's last span, which is the range that the mirror is now writing.
 func (r *LogState) ackedTails() (all []destlog.Tail) {
 	gen := r.Log.Open().Gen
 	if t := r.Written.Tail; r.Written.Known && t.Gen == gen {
@@ -156,13 +167,15 @@ func (r *LogState) ackedEnds() (all []ackedEnd) {
 	return all
 }
 
-// copier holds the state of one attempt to copy hidden batches to the end of the destination's log, so that they become visible.
+// copier holds the state of one attempt to rescue mirrored batches that the destination has acknowledged, but that a leader election has
+// left hidden from clients. It copies them to the end of the destination's log, where they become visible.
 type copier struct {
 	Deps
 	LogState
 	log    *epoch.Log // the log as it will be after the copy; nil before the first batch
 	logEnd int64      // the end offset of the broker's log
-	// a reserved generation number (an attempt's id in its batches' headers) that this attempt may reuse, or nil
+	// Each attempt puts a generation number of its own into its batches' headers. If the previous attempt wrote no batch, unusedGen is its
+	// number, which this attempt may reuse. Otherwise unusedGen is nil.
 	unusedGen   *int16
 	batchesSent int
 	tail        destlog.Tail
@@ -170,8 +183,8 @@ type copier struct {
 	recoder     *protocol.Recoder
 }
 
-// eachAccepted reads the broker's log up to the offset to, and calls f for each batch that the sequence r accepts. It holds no connection
-// while f runs.
+// eachAccepted reads the broker's log below the given offset, and calls f for each hidden batch that continues the visible log without a
+// gap. r makes that decision, and remembers the batches so far. eachAccepted holds no connection while f runs.
 func (x *copier) eachAccepted(ctx context.Context, r *sequence, to int64, f func(protocol.Batch) error) error {
 	q := logread.Query{Target: x.Leader.Target(x.Dest.Topic, x.Dest.Partition), MaxBytes: 1 << 20}
 	return logread.Each(max(r.pEnd, x.Ends.Start), to, func(from int64) (chunk logread.Chunk, err error) {
@@ -198,8 +211,9 @@ func (x *copier) copy(ctx context.Context, r *sequence, to int64) error {
 	return x.flush(ctx)
 }
 
-// openSpan begins a new range of the log (a span) for the copied batches. The span begins at the offset from which the mirror would
-// continue if the hidden batches didn't exist.
+// openSpan begins a new span, which is a range of the log, for the batches that x is about to append again. For clients, the span begins
+// where the visible log ends. The argument first is the source offset of the first batch to append, and the span begins there if that is
+// lower.
 func (x *copier) openSpan(ctx context.Context, first int64) error {
 	gen, err := x.Log.NextGeneration(nil)
 	reserved := x.unusedGen != nil && *x.unusedGen == x.Log.LastGen && !x.Log.HasGeneration(*x.unusedGen)
@@ -236,7 +250,9 @@ func (x *copier) addBatch(ctx context.Context, raw protocol.Batch) error {
 	c := chunks.Chunk{Batch: slices.Clone(raw), Base: b.V, Next: b.V + b.VCount, Count: b.Count, Epoch: b.Epoch, MaxTS: raw.MaxTimestamp()}
 	c.Stamp, _ = raw.ReadStamp()
 	c.Batch.Restore(b.V, b.Epoch)
-	alone := !x.MayMerge || b.Flags&^epoch.FlagOpen != 0 || !chunks.IsSmall(c) // A batch that was already re-encoded is not merged.
+	// A batch is written by itself if merging is off, or if the batch is too large. The same holds if its flags show that the mirror
+	// re-encoded its records when it first wrote them.
+	alone := !x.MayMerge || b.Flags&^epoch.FlagOpen != 0 || !chunks.IsSmall(c)
 	if joins, _ := x.merger.CanAdd(c, false); alone || !joins {
 		if err := x.flush(ctx); err != nil {
 			return err

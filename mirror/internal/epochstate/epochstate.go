@@ -20,8 +20,8 @@ func BookOf(r *ledger.PartitionState, self string) epoch.Book {
 	}
 }
 
-// SetBook stores a changed [epoch.Book] in the partition's state r. It doesn't store the topic ids and the destination's cluster id, which
-// package epoch must not change.
+// SetBook is the inverse of [BookOf]. After package epoch has changed b, SetBook copies the changes back into r, the partition's state in
+// the ledger. The topic ids and the destination's cluster id in b are read-only, and are not copied back.
 func SetBook(r *ledger.PartitionState, b epoch.Book) {
 	r.State = b.State
 	r.Log = *b.Log
@@ -67,9 +67,12 @@ func SetWorkLog(r *ledger.PartitionState, l *epoch.Log) {
 	r.Shadow = b.Shadow
 }
 
-// Truncated returns b with its log truncated from was to next. b also records up to which epochs and offsets the log equals other clusters'
-// logs and its own earlier histories. Truncated lowers these limits too, and they must be stored together with the truncation. Otherwise
-// the ledger would state that both clusters share records that are gone (H7, F1).
+// Truncated returns the partition's state b after a truncation. The argument was is the log before the truncation, and next is the log
+// after it.
+//
+// The state also says how far the log equals other clusters' logs, and how far it equals its own earlier histories. Truncated lowers these
+// limits to the log's new end. They must be stored together with the truncation. Otherwise the ledger would state that both clusters share
+// records that are gone (H7, F1).
 func Truncated(b epoch.Book, was, next *epoch.Log) epoch.Book {
 	t := next.Open().VStart
 	b.Pairs = epoch.LowerPairs(b.Pairs, was.Chain, t, len(next.Chain) == 0)

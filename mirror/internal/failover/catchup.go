@@ -21,8 +21,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// A failover command with CatchUp stays pending while the partition is mirrored up to the source's end. All commands of one failover have
-// the same time. Each instance runs one catchUp for these commands, and then lets its partitions fail over.
+// A failover is requested with one command in the ledger for each partition. If a command has CatchUp set, it stays pending until the
+// partition is mirrored up to the source's end. All commands of one failover carry the same timestamp, which identifies the failover. Each
+// instance waits for its own partitions, and then lets them fail over together.
 
 // watchFailovers starts a catchUp for each failover that waits for a partition on this instance to catch up with the source. It runs until
 // ctx ends.
@@ -61,8 +62,8 @@ func (s *Mirror) watchFailovers(ctx context.Context) {
 				check(p)
 			}
 			if d, _ := completenote.SourceEndsNote.Shared(s.co.View, s.Name); d != nil && s.switchUndecided(d) {
-				// Host.Partitions omits idle partitions. So if all partitions are idle, only the switch's entry in the ledger reveals the
-				// failover.
+				// Host.Partitions omits the partitions that have no work to do, and that may be all of them. So the ledger is also checked
+				// for a switch that is waiting for the copy to be complete.
 				start(d.At, d.Seq, true)
 			}
 		case <-ctx.Done():
@@ -88,8 +89,8 @@ type catchUp struct {
 	plan       catchup.Tracker[partkey.Key]
 	producers  map[partkey.Key][]int64
 	configSync finalConfigSync
-	// drained holds the source's final end offsets, for which a switch's commands wait. It is nil unless a switch has given the commands in
-	// advance.
+	// drained holds the source's final end offsets, which a switch stores in the ledger once the fronts have halted all writes. It is nil
+	// unless a switch has requested this failover in advance, before it halted the writes.
 	drained        *completenote.SourceEnds
 	idle           *idleTopics // may be nil
 	reported       bool
@@ -131,8 +132,8 @@ func (c *catchUp) run(ctx context.Context) {
 	c.runRounds(workCtx, &background)
 	c.reporting.Wait()
 	if c.reported {
-		// More partitions may be waiting for their failover now. A changed config may have restarted some partitions, and a topic may no
-		// longer be idle.
+		// The background report to the switch (reportComplete) may have left more partitions waiting to fail over. Its sync of the configs
+		// may have restarted their mirroring. Or it has found that a topic which was skipped as fully copied needs work after all.
 		c.runRounds(workCtx, &background)
 	}
 }
@@ -162,18 +163,22 @@ func (c *catchUp) runRounds(ctx context.Context, background *jobs.KeyedGroup) {
 			p.SetSourceEnd(ends)
 		}
 
-		// Round reports whether every partition has caught up, or is no longer waited for. Catching up is then over, unless a further
-		// partition has received its failover command during this round (len(all) > len(recs)). If the source has not responded for some
-		// partition, all partitions fail over at once, because a failover must not wait for a lost source.
+		// Catching up is over when c.plan.Round returns true, which means that every partition has caught up or has been given up on. But
+		// if another partition has joined the failover during the request to the source (len(all) > len(recs)), the loop must run again.
+		//
+		// If the source has not responded for some partition, all partitions fail over at once, because a failover must not wait for a lost
+		// source.
 		noResponse := len(ends.NoResponse) > 0
 		over := !noResponse && c.plan.Round(ends.At, c.observe(recs, waiting, ends)) && len(all) == len(recs)
 		if noResponse || over {
 			if len(ends.NoResponse) == 0 && ends.Err == nil && !c.configsSettled(ctx) {
-				// The source's final configs were copied, which may have restarted partitions. These partitions need another round.
+				// The source's final configs were just copied. A changed cleanup.policy restarts the mirroring of a topic's partitions, so
+				// their progress must be checked again.
 				continue
 			}
 			if len(ends.NoResponse) == 0 && !c.plan.Fenced {
-				// A switch skips this step, because it has compared the clusters' retention before its clients had to wait.
+				// The failover's report needs to know whether the destination has deleted records that the source still has. A switch has
+				// already checked that, before it made the clients wait.
 				c.s.Host.CompareRetention(ctx)
 			}
 			if c.drained != nil && c.drained.Lost() && ends.Err != nil {
@@ -211,8 +216,8 @@ func (c *catchUp) runRounds(ctx context.Context, background *jobs.KeyedGroup) {
 	}
 }
 
-// awaitEnds waits briefly for the partitions to copy their last records. While a switch makes clients wait, this saves another round of
-// requests to the source.
+// awaitEnds waits briefly for the partitions to be copied up to the given end offsets. A partition that is still behind would make the
+// caller request the source's end offsets again, which prolongs the clients' wait during a switch.
 func awaitEnds(ctx context.Context, waiting map[Partition]int64, ends *SourceEnds) {
 	limit := time.Now().Add(catchUpPause)
 	for p := range waiting {
@@ -268,7 +273,8 @@ func (c *catchUp) awaitCommands(ctx context.Context) {
 	}
 }
 
-// includes reports whether a partition belongs to this mirror, and has this failover's command with CatchUp set.
+// includes reports whether a partition takes part in this failover. The partition must belong to this mirror. Its latest command in the
+// ledger must come from this failover, and must request that the remaining records are copied first (CatchUp).
 func (c *catchUp) includes(e *ledger.Partition) bool {
 	if e.Record == nil || e.Record.Mirror != c.s.Name {
 		return false
@@ -277,7 +283,8 @@ func (c *catchUp) includes(e *ledger.Partition) bool {
 }
 
 // partitions returns the partitions of this failover. recs holds the ledger states of the partitions whose end offsets on the source must
-// be watched. waiting maps each partition that waits on this instance to its command's sequence number.
+// be watched. waiting holds the partitions that this instance mirrors, and that have yet to be allowed to fail over. Its values are the
+// sequence numbers of their failover commands.
 func (c *catchUp) partitions() (recs []*ledger.PartitionState, waiting map[Partition]int64) {
 	c.eachBusy(func(e *ledger.Partition) {
 		if c.includes(e) {
@@ -361,7 +368,9 @@ func (c *catchUp) release(waiting map[Partition]int64, ends *SourceEnds) {
 		case !v.SourceResponded && silence != nil:
 			v.Why = noResponsePrefix + silence.Error()
 		case !v.SourceResponded:
-			continue // The partition's command arrived during the last request to the source, so the partition needs another round.
+			// The partition joined the failover after the source's end offsets were requested. Its end offset is still unknown, so it waits
+			// for the next request.
+			continue
 		case len(ends.NoResponse) > 0:
 			if x := p.CatchUpProgress(""); !x.Agreed || x.Position < end {
 				v.Why = "the source answered only for some partitions"
@@ -410,7 +419,8 @@ func (c *catchUp) findActiveProducers(ctx context.Context, waiting map[Partition
 // progress returns the value and the id of the ledger note that shows other instances how far this instance has caught up.
 func (c *catchUp) progress(waiting map[Partition]int64) (_ ledger.FailoverProgress, id string) {
 	out := ledger.FailoverProgress{At: c.at, Written: time.Now().UTC(), Topics: map[string]ledger.TopicProgress{}}
-	// The lowest of this instance's ledger partitions makes the id differ from the ids that other instances use.
+	// Each instance needs its own id for the note. No two instances own the same ledger partition, so the id contains the lowest ledger
+	// partition that this instance uses for the failover.
 	lowest := int32(ledger.Partitions)
 	for p := range waiting {
 		k := p.Key()

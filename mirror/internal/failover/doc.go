@@ -1,8 +1,8 @@
 // Package failover does the parts of a failover that concern many partitions or need the source. The work of a single partition in the
 // state STOPPING is in package mirror.
 //
-// Each instance has one [Coordinator], which watches the ledger for failover commands and orders. It accesses each mirror through the
-// interfaces in failover.go. It reads only the progress of a [Partition], and gives the partition its decision as a [Permit].
+// Each instance has one [Coordinator], which watches the ledger for requests to fail over. It accesses each mirror through the interfaces
+// in failover.go. It reads only the progress of a [Partition], and gives the partition its decision as a [Permit].
 //
 // # The steps of a failover
 //
@@ -15,8 +15,9 @@
 //     when a partition moves to another instance.
 //  5. repair_late.go, repair_late_aborts.go: afterwards, the instance counts the records that are still written to the source.
 //
-// A switch gives its failover commands in advance, and most partitions fail over only after the clients have moved (switch_complete.go,
-// switch_idle_topics.go, switch_due_partitions.go).
+// A switch must keep the clients' wait short. So it stores its failover commands in the ledger in advance, and moves the clients as soon as
+// the partitions are fully copied. Most partitions fail over afterwards (switch_complete.go, switch_idle_topics.go,
+// switch_due_partitions.go).
 //
 // No step may prevent a failover when the source is lost, so every request to the source has [SourceTimeouts].
 package failover

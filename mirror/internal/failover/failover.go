@@ -57,10 +57,12 @@ type Mirror struct {
 	Host           Host
 	Entities       []EntitySyncer
 
-	co         *Coordinator
-	admin      *kadm.Client
-	log        *slog.Logger
-	idleTopics *atomic.Pointer[idleTopics] // idleTopics holds the result of FindIdleTopics, until a switch's failover uses it.
+	co    *Coordinator
+	admin *kadm.Client
+	log   *slog.Logger
+	// idleTopics holds the topics that FindIdleTopics has found to be fully copied already. The next switch takes the set from here, and
+	// skips these topics while clients wait.
+	idleTopics *atomic.Pointer[idleTopics]
 }
 
 // Source is the interface through which a failover queries a mirror's source cluster for its end offsets, its topics and its ledger.
@@ -70,9 +72,10 @@ type Source interface {
 	// AllTopics lists all topics. If no metadata has arrived after the given duration, the brokers are dialled directly, to find out
 	// whether they are down.
 	AllTopics(ctx context.Context, dialAfter time.Duration) (*ask.Snapshot, error)
-	// Ledger returns a copy of the source's ledger that was up to date at since or later. view is nil if the mirror connects to the
-	// source's brokers directly, and not through Lockstep. In that case, bare holds the source's topics that are themselves mirrored
-	// copies.
+	// Ledger returns a copy of the source's ledger. The copy contains everything that was written before the given time.
+	//
+	// If the mirror connects to the source's brokers directly, and not through Lockstep, view is nil. Lockstep may still be mirroring into
+	// that cluster, and bare holds the topics that are such copies.
 	Ledger(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error)
 	// Pool returns the pool of connections to the source's brokers.
 	Pool() *conns.Pool
@@ -121,11 +124,11 @@ type Host interface {
 	Partition(topic string, partition int32) Partition
 	// Partitions returns the partitions that have work to do, such as a pending command.
 	Partitions() []Partition
-	// Changed returns the partitions that have changed since the cursor, and advances the cursor. lost reports that some partition no
-	// longer runs on this instance.
+	// Changed returns the partitions that have changed since the last call with this cursor, and advances the cursor. The second result is
+	// true if this instance has ceased to mirror some partition.
 	Changed(since *active.Cursor) (_ []Partition, lost bool)
-	// NeedsCompactionRestart reports whether any partition has yet to be restarted because its topic's cleanup policy has changed. It also
-	// requests that restart.
+	// NeedsCompactionRestart reports whether any partition is still being mirrored under its topic's former cleanup.policy. The mirroring
+	// of such a partition must be restarted, and NeedsCompactionRestart requests that restart.
 	NeedsCompactionRestart() bool
 	// SyncFinalACLs syncs the ACLs if they differ between the clusters.
 	SyncFinalACLs(ctx context.Context) error
@@ -135,8 +138,8 @@ type Host interface {
 	Trimmed() map[string]bool
 	// Checkpoint begins to write the partitions' changed mirroring positions to the ledger.
 	Checkpoint(ctx context.Context)
-	// CompleteGroups syncs the groups' offsets one last time during a switch, for the given fully copied partitions and idle topics. It
-	// returns nil if the mirror syncs no groups.
+	// CompleteGroups syncs the groups' offsets one last time during a switch. It covers parts, which are fully copied, and the topics in
+	// idle, which were fully copied even before the clients had to wait. It returns nil if the mirror syncs no groups.
 	CompleteGroups(ctx context.Context, parts []Partition, idle map[string]bool) (*groups.SwitchSyncResult, error)
 	// ExpectFailovers announces that n partitions begin their failovers now, after a switch, so that the failovers can be stored in the
 	// ledger together.
@@ -149,15 +152,15 @@ type Host interface {
 // partition fail over. Values must be comparable, because they serve as map keys. No method blocks.
 type Partition interface {
 	Key() partkey.Key
-	// WaitingFailover returns the failover command that waits for the partition to catch up, or nil. It returns nil once HaltIfCaughtUp has
-	// halted the partition.
+	// WaitingFailover returns the partition's pending failover command while the partition must still catch up with the source. Otherwise
+	// it returns nil. A partition that a switch has halted as fully copied has caught up, although its command is still pending.
 	WaitingFailover() *ledger.Command
 	// SuspendRateLimit exempts the partition from the mirror's limit in bytes per second, for some seconds.
 	SuspendRateLimit()
 	// SetSourceEnd gives the partition the source's high watermark.
 	SetSourceEnd(*SourceEnds)
-	// CatchUpProgress returns the partition's progress in catching up. refused is the reason why the partition's topic can't be mirrored,
-	// or empty.
+	// CatchUpProgress returns the partition's progress in catching up. If the partition's topic can't be mirrored, the caller passes the
+	// reason as refused.
 	CatchUpProgress(refused string) catchup.Observation
 	SetPermit(Permit)
 	// HaltIfCaughtUp halts the mirroring of a partition during a switch, if the partition is copied up to the source's final end offset.
@@ -190,9 +193,10 @@ type Permit struct {
 // SourceTimeouts holds the time limits for a failover's requests to the source cluster. When they are exceeded, the source counts as not
 // responding.
 type SourceTimeouts struct {
-	Total     time.Duration // the limit for all requests together
-	Retry     time.Duration // how long a request is retried after an error, as during a leader election
-	DialAfter time.Duration // after this long without metadata, the brokers are dialled
+	Total time.Duration // the limit for all requests together
+	Retry time.Duration // how long a request is retried after an error, as during a leader election
+	// If no metadata has arrived after DialAfter, Lockstep dials the source's brokers directly, to find out whether they are down.
+	DialAfter time.Duration
 }
 
 // firstTimeouts returns the time limits for a failover's first request to the source. They are short, because if the source is lost, the
@@ -210,10 +214,11 @@ func (s *Mirror) firstTimeouts() SourceTimeouts {
 // SourceEnds holds the high watermarks that the source reported in one round of requests, which show whether the copies have caught up.
 // Each requested partition is in exactly one of High, Absent and NoResponse.
 type SourceEnds struct {
-	At         time.Time // when the round began
-	Err        error     // why the source gave no metadata
-	High       map[partkey.Key]int64
-	Absent     map[partkey.Key]error // partitions that the source reports as not available to this mirror
+	At   time.Time // when the round began
+	Err  error     // why the source gave no metadata
+	High map[partkey.Key]int64
+	// Absent holds the partitions that can't be copied any more, for example because the source's topic was deleted or access is denied.
+	Absent     map[partkey.Key]error
 	NoResponse map[partkey.Key]error
 
 	Leaders    map[partkey.Key]conns.Leader // the leaders to which the requests were sent

@@ -17,8 +17,8 @@ import (
 // A planned failover copies the source's final configs, quotas and ACLs. It compares them with the values that the last syncs applied, and
 // syncs again only if they differ.
 //
-// This happens while the partitions are still being mirrored, because a topic may have become compacted. Such a topic must first append its
-// visible records again, so that compaction doesn't keep hidden records in their place (H1).
+// This must happen before mirroring ends, because a topic may have become compacted. The mirror then has more to write: it appends the
+// topic's visible records again, so that compaction doesn't keep hidden records in their place (H1).
 
 // finalSyncTimeout limits the comparison of the final configs, together with the syncs that follow it.
 const finalSyncTimeout = 30 * time.Second
@@ -29,11 +29,12 @@ const maxMissed = 1000
 // finalConfigSync is the state of the last sync of configs, quotas and ACLs before a failover. It makes sure that the sync runs only once.
 type finalConfigSync struct {
 	once    ctxsync.Once[struct{}]
-	changed bool // A sync has run, and the failover has not checked its partitions since.
+	changed bool // changed means that configs have changed, and the partitions' progress has not been checked again since.
 }
 
-// syncConfigs compares the source's configs, quotas and ACLs with the applied values, and syncs the differences. It stores in the ledger
-// what could not be synced, for the failover's report. Only the first call does the work, and later calls wait for it.
+// syncConfigs compares the source's configs, quotas and ACLs with the values that Lockstep last set on the destination, and syncs the
+// differences. It stores in the ledger what could not be synced, for the failover's report. Only the first call does the work, and later
+// calls wait for it.
 func (c *catchUp) syncConfigs(ctx context.Context) {
 	c.configSync.once.Do(ctx, func() {
 		limit, cancel := context.WithTimeout(ctx, finalSyncTimeout)
@@ -80,8 +81,8 @@ func (c *catchUp) syncConfigs(ctx context.Context) {
 	})
 }
 
-// configsSettled waits for the final sync of the configs. If configs had to be synced, the first call returns false, because the sync may
-// have restarted partitions.
+// configsSettled waits for the final sync of the configs, and reports whether the failover may go ahead. It returns false once if the sync
+// has changed configs. A change may restart the mirroring of partitions, so the caller must check again that they have caught up.
 func (c *catchUp) configsSettled(ctx context.Context) bool {
 	c.syncConfigs(ctx)
 	changed := c.configSync.changed
@@ -89,8 +90,8 @@ func (c *catchUp) configsSettled(ctx context.Context) bool {
 	return !changed
 }
 
-// topics returns the failover's topics whose configs are copied from the source. For a switch these are all such topics of the mirror,
-// because the switch's commands may still be arriving.
+// topics returns the failover's topics, except those whose configs Lockstep doesn't sync. In a switch, all topics of the mirror count as
+// the failover's, because this instance may not have read the failover request of every partition yet.
 func (c *catchUp) topics() []string {
 	set := map[string]bool{}
 	maps.Copy(set, c.idle.snapshot())

@@ -24,9 +24,9 @@ const (
 	failoverNotesRetention = 7 * 24 * time.Hour
 )
 
-// watchOrders watches the ledger for orders. An order is a ledger entry that extends a failover to the source's new partitions. One
-// instance carries out each order. If that instance finds new partitions, all instances sync their topics, because each instance writes the
-// first ledger entries of its own partitions.
+// watchOrders watches the ledger for orders. An order is a ledger entry that extends a failover to source partitions that are not being
+// mirrored yet. One instance carries out each order, and lists such partitions in the ledger. Every instance then syncs the mirror's topics
+// with the source, because a partition can be set up only by the instance that will mirror it.
 func (co *Coordinator) watchOrders(ctx context.Context) {
 	var work jobs.KeyedGroup
 	defer work.Wait()
@@ -60,8 +60,8 @@ func (co *Coordinator) watchOrders(ctx context.Context) {
 	}
 }
 
-// dropOrder deletes an old [ledger.FailoverOrder] from the ledger. It also deletes the old progress entries that killed instances have left
-// behind.
+// dropOrder deletes the ledger entries with which a past failover searched for new source partitions: the [ledger.FailoverOrder] and its
+// result. It also deletes old reports of a failover's progress, which killed instances have left in the ledger.
 func (co *Coordinator) dropOrder(ctx context.Context, id string) {
 	old := ledger.FailoverProgressNote.Expired(co.View, func(_ string, p *ledger.FailoverProgress) bool {
 		return time.Since(p.At) > failoverNotesRetention
@@ -77,8 +77,8 @@ func (co *Coordinator) dropNotes(ctx context.Context, notes ...*ledger.Note) {
 	}
 }
 
-// executeOrder includes the source's new partitions in a failover, as the order o requests. It continues from a, the partial result that an
-// earlier try may have stored.
+// executeOrder extends a failover to the source's partitions that are not being mirrored yet. o is the ledger entry that requests this. If
+// an earlier try was interrupted, the parameter a holds its partial result.
 func (co *Coordinator) executeOrder(ctx context.Context, id string, o *ledger.FailoverOrder, a ledger.FailoverTopics) {
 	ctx, cancel := context.WithDeadline(ctx, o.At.Add(ledger.FailoverOrderTTL))
 	defer cancel()
@@ -125,8 +125,8 @@ func (w *newTopicsTask) run(ctx context.Context) error {
 	return w.storeResult(ctx)
 }
 
-// syncTopics applies the source's topic deletions, and then includes the new partitions. Deletions come first, because they free the names
-// of topics that were created again.
+// syncTopics applies the source's topic deletions, and then adds the source's new partitions to the failover. Deletions come first, because
+// they free the names of topics that were created again.
 func (w *newTopicsTask) syncTopics(ctx context.Context, all map[string]int32) error {
 	kept, err := w.s.Topics.SyncFailoverDeletions(ctx, w.order, w.found, newTopicsWait)
 	if err == nil {
@@ -227,7 +227,8 @@ func (w *newTopicsTask) includeNewPartitions(ctx context.Context, all map[string
 				return err
 			}
 			if !whole && !w.leaveOut(topic, errors.Join(syncErr, limit.Err())) {
-				if w.s.Topics.DeletedOnSource(limit, w.found[topic]) { // The source has deleted the topic, so no sync would ever set it up.
+				if w.s.Topics.DeletedOnSource(limit, w.found[topic]) {
+					// The source has deleted the topic since it was listed, so the topic will never be created on the destination.
 					return errListOutdated
 				}
 				continue
@@ -242,10 +243,13 @@ func (w *newTopicsTask) includeNewPartitions(ctx context.Context, all map[string
 	return nil
 }
 
-// leaveOut reports whether waiting for a topic is useless. If so, it removes the topic from the result's new topics, and stores the reason.
+// leaveOut reports whether the failover should give up waiting for a new topic to be set up on the destination. If so, it removes the topic
+// from w.result.New, and stores any reason worth reporting in w.result.LeftOut.
 func (w *newTopicsTask) leaveOut(topic string, trouble error) bool {
 	switch err := w.s.Topics.Err(topic); {
-	case topics.IsExpectedRefusal(err): // The source's topic is only a copy, or the topic was deleted on the destination.
+	case topics.IsExpectedRefusal(err):
+		// The operator need not act, so no reason is stored. Either the source mirrors the topic from this cluster, or the topic was
+		// deleted here.
 	case err != nil:
 		w.result.LeftOut[topic] = err.Error()
 	case w.s.Topics.AllStopped(topic):
@@ -259,11 +263,11 @@ func (w *newTopicsTask) leaveOut(topic string, trouble error) bool {
 	return true
 }
 
-// missingCommands returns the failover commands that a topic's partitions still need. whole reports whether all n partitions exist on the
-// destination.
+// missingCommands returns the commands that must still be written to the ledger, so that all n partitions of a topic fail over. whole
+// reports whether all n partitions exist on the destination.
 //
-// This instance may read the failover's commands later than the ledger entry that started this task. So if a command seems to be missing,
-// missingCommands waits until its copy of the ledger is at least as recent as began, and then checks again.
+// A command may be in the ledger although this instance has not read it yet. So if one seems to be missing, missingCommands first reads
+// everything that was written before the time began, and then checks again.
 func (w *newTopicsTask) missingCommands(
 	ctx context.Context,
 	began time.Time,
@@ -288,8 +292,8 @@ func (w *newTopicsTask) missingCommands(
 	return cs, whole, nil
 }
 
-// partitionsWithoutCommand returns the states of those of a topic's n partitions that still need a failover command, according to view.
-// whole reports whether all n partitions exist on the destination.
+// partitionsWithoutCommand checks a topic's n partitions in view. It returns the state of each partition that still needs a failover
+// command. whole reports whether all n partitions exist on the destination.
 func (w *newTopicsTask) partitionsWithoutCommand(view *ledger.View, topic string, n int32) (parts []*ledger.PartitionState, whole bool) {
 	o := w.order
 	whole = n > 0

@@ -47,8 +47,10 @@ func (co *Coordinator) ProducerNotes(mirror string) ProducersNoteFunc {
 	}
 }
 
-// fencingAttempt returns the number of the switch attempt that has made the source's clients wait, if that switch has moved the clients and
-// the partition has yet to fail over. It returns 0 in all other cases, and if the source was declared lost.
+// fencingAttempt returns the attempt number of the switch that is failing the partition over. It returns 0 unless all of these hold:
+//   - The switch has already moved the clients.
+//   - The partition has yet to fail over.
+//   - The source was not declared lost, so the switch has made the source's clients wait.
 func fencingAttempt(view *ledger.View, mirror string, k partkey.Key) int64 {
 	if e := view.Partition(k.Topic, k.Partition); view.FailoverDue(e) {
 		if d := completenote.Of(view, mirror, e.Command.At); d != nil && !d.Lost() {
@@ -81,7 +83,7 @@ type sourceTxnCache struct {
 	s *Mirror
 
 	lock       ctxsync.Lock // guards the fields below, also during the query
-	validUntil time.Time    // found is valid for failovers up to this time
+	validUntil time.Time    // Partitions that failed over no later than validUntil may use the cached result.
 	attempt    int64        // found is also valid for all failovers of this switch attempt, unless attempt is 0
 	found      map[int64]*producers.CoordinatorState
 }
@@ -101,7 +103,7 @@ func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) m
 		return nil
 	}
 	defer c.lock.Release()
-	// A query for each partition would delay the failover. So the last result is reused for all partitions that failed over by
+	// A query for each partition would delay the failover. So the last result is reused if the partition failed over no later than
 	// c.validUntil. It is also reused within one attempt of a switch, because clients can't change their transactions while they wait.
 	sameAttempt := attempt != 0 && attempt == c.attempt
 	if !at.After(c.validUntil) || sameAttempt {
@@ -173,7 +175,8 @@ func (co *Coordinator) expireFailoverNotes(ctx context.Context, now time.Time) e
 		case p == nil:
 			err = co.Writer.PutNotes(ctx, n.Tombstone())
 		case p.Record == nil:
-			// The ledger has no state for the partition, so another failover of the partition may be under way.
+			// The partition's state is missing or unreadable, so a new failover can't be ruled out. The entry is left alone, because such a
+			// failover would store new producers in it.
 		case p.Record.State == epoch.StateStopping || p.Pending():
 			// The partition is STOPPING or has a pending command. It may be about to store new producers in the ledger, which must not be
 			// overwritten.

@@ -12,29 +12,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// The instance that mirrors a partition keeps a table of the source's producers in memory. After a restart, mirroring refills the table
-// within moments. So the table is saved to the ledger only when a failover might come before the table is refilled. That is the case while
-// the source is unreachable, and when the mirror shuts down for a restart or a reload.
+// After a failover, the proxy must recognise batches that producers send again although they are already mirrored. So the instance that
+// mirrors a partition keeps a table of the source's producers and their last batches in memory. After a restart, mirroring refills the
+// table within moments. So the table is saved to the ledger only when a failover might come before the table is refilled. That is the case
+// while the source is unreachable, and when the mirror shuts down for a restart or a reload.
 const (
 	maxSavedProducers = 256 // how many of each partition's newest producers are saved
 	saveProducersWait = 2 * time.Second
 )
 
-// SavedNote holds the source's producers while a partition moves to another instance.
+// SavedNote holds the last batches of the source's producers, for the next instance that mirrors a partition. With them, a producer's retry
+// can be recognised after a failover.
 var SavedNote = ledger.Declare[savedProducerTable]("producers-saved", ledger.PerPartition, "9fd705b")
 
 // savedProducerTable is a snapshot of the source's producers of one partition, stored in the ledger so that another instance can recognise
 // their retried batches after a failover. It is valid until the partition's log is truncated or replaced.
 type savedProducerTable struct {
 	At time.Time `json:"at"`
-	// Lineage is the id of the log's history, and CutAt rises with each truncation. Together they identify the log for which the table is
-	// valid.
+	// Lineage is an id that changes when the partition's log is replaced, and CutAt rises with each truncation. Together they identify the
+	// log for which the table is valid.
 	Lineage string `json:"lineage"`
 	CutAt   int64  `json:"cutAt"`
 	producers.SavedTable
 
-	// copiedAfterLoss means that the partition had already left this instance when the table was copied, at the time At. The field is not
-	// stored.
+	// copiedAfterLoss means that this snapshot was taken after the instance had ceased to mirror the partition. The content is then older
+	// than At. The field is not stored.
 	copiedAfterLoss bool
 }
 
@@ -49,8 +51,8 @@ func (s *savedProducerTable) describes(p *ledger.Partition) bool {
 	return s.Lineage == p.Record.Lineage && s.CutAt == p.Record.CutAt
 }
 
-// supersedes reports whether the table s should be kept instead of other. That is the case if s reaches a higher source offset, and comes
-// from an instance that mirrored the partition later. s may be nil.
+// supersedes compares two snapshots of a partition's producers, and reports whether s should be kept instead of other. That is the case if
+// s reaches a higher source offset, and comes from an instance that mirrored the partition later. s may be nil.
 func (s *savedProducerTable) supersedes(other *savedProducerTable) bool {
 	switch {
 	case s == nil:
@@ -60,8 +62,8 @@ func (s *savedProducerTable) supersedes(other *savedProducerTable) bool {
 	case s.Next <= other.Next:
 		return false // s reaches no higher offset than other.
 	}
-	// Normally the table with the later time comes from the instance that mirrored the partition later. But other may have been copied only
-	// after the partition had left its instance. Its time is then misleadingly late, and is ignored.
+	// Normally the snapshot with the later time comes from the instance that mirrored the partition later. But an instance may take its
+	// snapshot after it has ceased to mirror the partition (copiedAfterLoss). That time is misleadingly late, and is ignored.
 	return other.copiedAfterLoss || s.At.After(other.At)
 }
 
@@ -70,7 +72,8 @@ func (s *savedProducerTable) supersedes(other *savedProducerTable) bool {
 func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *producers.Table {
 	// Unsaved is read before the ledger, because the table may be moving from Unsaved to the ledger just now.
 	u := co.Unsaved.get(k)
-	// An error can be ignored, because the table itself says from which offset on it is complete.
+	// An unreadable ledger entry is treated as missing. That is safe, because t stores the first offset that it covers, so the older
+	// batches count as unknown.
 	s, _ := SavedNote.Get(co.View, ledger.PartitionKey(k.Topic, k.Partition))
 	p := co.View.Partition(k.Topic, k.Partition)
 	if u.describes(p) && !s.supersedes(u) {
@@ -82,24 +85,26 @@ func (co *Coordinator) withSaved(k partkey.Key, t *producers.Table, end int64) *
 	return t.MergedWith(s.SavedTable, end)
 }
 
-// tableSaver saves each partition's table of the source's producers to the ledger, when the source is unreachable or the partition leaves
-// this instance. It keeps its own list of the partitions, because at a shutdown the mirror may already have dropped them.
+// tableSaver saves the last batches of the source's producers to the ledger, so that another instance can recognise retries after a
+// failover. It does so when the source is unreachable, or when this instance ceases to mirror a partition. It keeps its own list of the
+// partitions, because at a shutdown the mirror may already have dropped them.
 type tableSaver struct {
 	co      *Coordinator
 	mirrors map[*Mirror]*mirrorTables
 	failing bool
 }
 
-// mirrorTables tracks which partitions of one mirror have a changed table of the source's producers, so that only changed tables are saved
-// to the ledger.
+// mirrorTables tracks, for one mirror, the partitions in which the state of the source's producers has changed. Only these partitions'
+// producers need to be saved to the ledger again.
 type mirrorTables struct {
 	cursor  active.Cursor
-	copied  map[Partition]int64 // the source offset at which each partition's table was last copied
+	copied  map[Partition]int64 // the source offset of each partition's last snapshot of its producers
 	changed map[Partition]bool  // the partitions that have changed since their table was last copied
 }
 
-// collect copies producer tables into Unsaved: those of partitions that have left this instance, and the changed tables of mirrors whose
-// source is unreachable. With ending, it copies all changed tables.
+// collect takes snapshots of the state of the source's producers, and puts them into Unsaved for the next write to the ledger. It covers
+// the partitions that this instance has ceased to mirror. If the source is unreachable, or if ending is true, it also covers all partitions
+// that have changed.
 func (v *tableSaver) collect(ending bool) {
 	for s, t := range v.mirrors {
 		changed, lost := s.Host.Changed(&t.cursor)
@@ -110,8 +115,8 @@ func (v *tableSaver) collect(ending bool) {
 			}
 		}
 		if lost {
-			// The tables of partitions that have left this instance are copied first. If such a partition has come back, its new table is
-			// then merged with the earlier table.
+			// This instance may have lost a partition and got it back, so that an old and a new Partition exist for it. Each snapshot of
+			// the producers is merged with the previous one. So the old Partition's snapshot must be taken first.
 			for p := range t.copied {
 				if !s.runs(p) {
 					v.copy(t, p, true)
@@ -155,14 +160,16 @@ func (v *tableSaver) save(ctx context.Context) {
 	for k, s := range unsaved.all() {
 		id := ledger.PartitionKey(k.Topic, k.Partition)
 		if !understood || !s.describes(view.Partition(k.Topic, k.Partition)) || deletenote.Of(view, k.Topic).CopyGone() {
-			// The table can't be saved now: an instance is too old to read it, it doesn't match the partition's log, or it would outlive a
-			// deleted topic. It is kept in memory for a while, because an import of the ledger may still restore the partition.
+			// The snapshot of the producers can't be saved now, for one of three reasons. An instance is too old to read snapshots, the
+			// partition's log doesn't match, or the topic was deleted. The snapshot stays in memory for a while, because importing a backup
+			// of the ledger may make the log match again.
 			if time.Since(s.At) >= producers.IdleRetention {
 				unsaved.forget(k)
 			}
 			continue
 		}
-		if stored, _ := SavedNote.Get(view, id); stored.supersedes(s) { // An unreadable ledger entry is useless, and is overwritten.
+		if stored, _ := SavedNote.Get(view, id); stored.supersedes(s) {
+			// The ledger already has a newer snapshot. An unreadable entry yields nil here, and so is overwritten.
 			unsaved.forget(k)
 			continue
 		}
@@ -181,7 +188,8 @@ func (v *tableSaver) save(ctx context.Context) {
 	v.failing = err != nil
 }
 
-// Finish saves the changes to the partitions' producer tables since Run ended. Call it when no partition runs any more.
+// Finish saves the state of the source's producers to the ledger one last time, for the partitions that have changed after Run ended. Call
+// it when no partition runs any more.
 func (co *Coordinator) Finish(ctx context.Context) {
 	co.saver.collect(true)
 	if !co.saver.failing { // If the last save has failed, the shutdown must not wait for the unreachable ledger a second time.
@@ -189,7 +197,7 @@ func (co *Coordinator) Finish(ctx context.Context) {
 	}
 }
 
-// expireSaved deletes the saved tables that are older than their retention.
+// expireSaved deletes the ledger's snapshots of the source's producers once they are older than [producers.Retention].
 func (co *Coordinator) expireSaved(ctx context.Context, now time.Time) error {
 	return co.Writer.PutNotes(ctx, SavedNote.Expired(co.View, func(id string, s *savedProducerTable) bool {
 		return co.Owned.Has(ledger.PartitionFor(id, ledger.Partitions)) && now.Sub(s.At) >= producers.Retention

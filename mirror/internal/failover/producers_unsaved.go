@@ -7,11 +7,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// UnsavedProducers holds in memory the tables of the source's producers that have not been stored in the ledger yet. The zero value is
-// ready for use.
+// UnsavedProducers holds snapshots of the source's producers and their last batches, until the snapshots can be stored in the ledger. They
+// are needed to recognise retries after a failover (W3). The zero value is ready for use.
 //
-// An instance loses all its partitions when the destination is unreachable or its ledger is replaced. Only that instance then knows the
-// producers' last batches (W3). So an UnsavedProducers may outlive its Coordinator, and the next Coordinator saves the tables.
+// When the destination is unreachable or its ledger is replaced, an instance ceases to mirror, and can't store its snapshots. They then
+// exist only in this process. So an UnsavedProducers may be passed on from one [Coordinator] to the next, which stores them.
 type UnsavedProducers struct {
 	mu     sync.Mutex
 	tables map[partkey.Key]*savedProducerTable // Only a tableSaver changes the map, and the values are immutable.

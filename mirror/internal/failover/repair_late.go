@@ -112,9 +112,9 @@ func (w *lateRecordCounter) check(ctx context.Context) error {
 	return nil
 }
 
-// markFailbacks finds the partitions that the former source now mirrors from this cluster. These partitions must no longer be checked,
-// because the mirrored records would count as diverged records. moved holds the results that are about to be stored, and markFailbacks sets
-// FailedBack in the results of these partitions.
+// markFailbacks finds the partitions that the former source now mirrors from this cluster. New records on the former source are then
+// copies, and must not be counted as diverged records. The map moved holds the counts that are about to be stored in the ledger.
+// markFailbacks sets FailedBack in the entries of these partitions.
 func (w *lateRecordCounter) markFailbacks(
 	ctx context.Context,
 	recs []*ledger.PartitionState,

@@ -20,8 +20,8 @@ import (
 // be raised. A commit marker is reported, because its transaction's records were not mirrored.
 type abortOnlyRanges map[string]latenote.Seen
 
-// exclude removes from moved the offset ranges that hold only abort markers, so that they are not stored as diverged records. A range that
-// can't be read stays in moved.
+// exclude keeps abort markers from being reported as diverged records. The map moved holds, by partition, the offset range that only the
+// former source has. exclude deletes each range that holds only abort markers. A range that can't be read is kept.
 func (known abortOnlyRanges) exclude(ctx context.Context, s *Mirror, ends *SourceEnds, moved map[*ledger.PartitionState]latenote.Seen) {
 	if ends.Err != nil {
 		return
@@ -52,7 +52,7 @@ func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Parti
 	next := tail.From
 	err := s.Source.Pool().With(ctx, l.Addr, func(c *kconn.Conn) error {
 		return conns.ReadBatches(ctx, c, l.Target(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
-			// A gap before a marker may have held a record, so a range with a gap counts as diverged records.
+			// Every offset must hold an abort marker. A skipped offset may have held a record, and so counts as diverged.
 			follows := b.BaseOffset() == next
 			if !follows || !isAbortMarker(b) {
 				return errors.New("no abort marker")

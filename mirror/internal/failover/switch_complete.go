@@ -26,23 +26,27 @@ type SwitchProgress uint8
 // These are the values of SwitchProgress.
 const (
 	NotComplete SwitchProgress = iota
-	StartMoved                 // fully copied, but only a failover would store the partition's new log start offset
-	Unstored                   // fully copied, but the position in the ledger is behind
+	// StartMoved means that the partition is fully copied, but its log start offset has risen in memory only. A failover stores that offset
+	// in the ledger, so the partition fails over before the clients move.
+	StartMoved
+	Unstored // fully copied, but the position in the ledger is behind
 	// Stored means that the partition is fully copied, and its position is in the ledger.
 	Stored
 )
 
 const (
-	// completeWait is how long the partitions get to copy their last records. A partition that needs longer fails over before the clients
-	// move, and reports its progress meanwhile.
+	// completeWait is how long the partitions get to copy their last records during a switch. A partition that finishes in time may fail
+	// over after the clients have moved. A slower partition must fail over before they move, and reports its progress meanwhile.
 	completeWait = 500 * time.Millisecond
 	// checkpointPace is the time between two tries to write a partition's missing position to the ledger.
 	checkpointPace = 50 * time.Millisecond
 )
 
-// awaitDrained waits until the ledger shows that a switch's fronts have no more requests in flight to the source. It returns false if this
-// attempt of the switch ends first. at is the time of the attempt's failover commands, and switchSeq is the sequence number of the
-// attempt's FENCED state.
+// awaitDrained waits until the ledger shows that a switch's fronts have no more requests in flight to the source. It returns false if the
+// switch ends first.
+//
+// A switch may take several attempts, and the parameters identify one of them. The parameter at is the timestamp of its failover commands,
+// and switchSeq is the sequence number of its FENCED state.
 func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, switchSeq int64) (drained bool) {
 	view := s.co.View
 	view.Until(ctx, func() bool {
@@ -52,8 +56,8 @@ func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, switchSeq int64
 		if drained {
 			return true
 		}
-		// The switch attempt has ended if it no longer waits for the partitions to be fully copied. But this instance may have read the
-		// failover commands before the matching state of the switch. The role is then Unknown, and the wait continues.
+		// The switch attempt has ended if it no longer waits for the partitions to be fully copied. But this instance may not have read the
+		// switch's state with the number switchSeq yet. RoleForSeq then returns Unknown, and the wait continues.
 		return role.Role() != sites.Unknown && !role.Completing()
 	})
 	return drained
@@ -63,10 +67,11 @@ func (s *Mirror) switchUndecided(d *completenote.SourceEnds) bool {
 	return s.co.View.ClientLocation(s.Name).RoleForSeq(d.Seq).Completing()
 }
 
-// completePartitions halts the fully copied partitions, and removes them from pending. These partitions may fail over after the clients
-// have moved. It then starts reportComplete for them in the background.
+// completePartitions halts the fully copied partitions, and removes them from pending. The switch need not wait for these partitions to
+// fail over before it moves the clients. A background goroutine (reportComplete) then reports them to the switch as fully copied.
 func (c *catchUp) completePartitions(ctx context.Context, pending map[Partition]int64, v Permit) {
-	// Wait for an earlier reportComplete, so that its ledger entry doesn't cover the partitions that are halted now.
+	// A running reportComplete would report the partitions that are halted below as complete too, without having synced their groups. So it
+	// must finish first.
 	c.reporting.Wait()
 	var waiting, done []Partition
 	affectsRecords := c.s.cachedAffectsRecords()
@@ -99,7 +104,8 @@ func (c *catchUp) completePartitions(ctx context.Context, pending map[Partition]
 	}
 }
 
-// cachedAffectsRecords returns a function that calls [confignote.AffectsStoredRecords] once for each topic, and caches the result.
+// cachedAffectsRecords returns a function that reports whether a topic's timestamp type or compression will change at its failover
+// ([confignote.AffectsStoredRecords]). The function caches the result for each topic.
 func (s *Mirror) cachedAffectsRecords() func(topic string) bool {
 	known := map[string]bool{}
 	return func(topic string) bool {
@@ -113,8 +119,8 @@ func (s *Mirror) cachedAffectsRecords() func(topic string) bool {
 }
 
 // reportComplete stores the positions of fully copied partitions, and syncs the groups and the configs. It then writes the ledger note that
-// reports the partitions as complete to the switch. The note also covers the idle topics, which were fully copied before the clients had to
-// wait.
+// reports the partitions as complete to the switch. The note also covers the topics in c.idle, which had nothing left to copy when the
+// switch began.
 func (c *catchUp) reportComplete(ctx context.Context, parts []Partition) {
 	var parallel sync.WaitGroup
 	parallel.Go(func() { c.storeCheckpoints(ctx, slices.Clone(parts)) })
@@ -131,14 +137,17 @@ func (c *catchUp) reportComplete(ctx context.Context, parts []Partition) {
 			// The partition is no longer fully copied, or its position or log start offset is missing from the ledger.
 			c.failOverNow(p)
 		case err != nil, synced != nil && synced.Behind[p.Key()]:
-			c.failOverNow(p) // A group's offset may differ from the source's, and only a failover stores a report that lists the group.
+			// A group's offset may differ from the source's. The operator learns of that only from the failover's report, so the partition
+			// fails over now, and not after the clients have moved.
+			c.failOverNow(p)
 		case affectsRecords(p.Key().Topic):
 			// The source's timestamp type or compression must apply before clients write, but is set only once the topic is STOPPED.
 			c.failOverNow(p)
 		}
 	}
-	// A topic no longer counts as idle if its groups' offsets are in doubt, or if its timestamp type or compression must change. Its
-	// partitions then fail over before the clients move, too.
+	// The topics in c.idle have nothing to copy, and normally fail over after the clients have moved. A topic must fail over earlier if its
+	// groups' offsets may differ from the source's, or if its timestamp type or compression must change. So such topics are removed from
+	// c.idle.
 	c.pruneIdle(func(topic string) bool {
 		groupsInDoubt := err != nil || (synced != nil && !synced.IdleTopics[topic])
 		return groupsInDoubt || affectsRecords(topic)
@@ -160,8 +169,8 @@ func (c *catchUp) reportComplete(ctx context.Context, parts []Partition) {
 	c.haltIdle()
 }
 
-// failOverNow fails a partition over before the switch moves the clients. It does nothing if the switch no longer waits for the partitions
-// to be copied. So an abandoned switch causes no needless failover and failback.
+// failOverNow fails a partition over at once, instead of after the switch has moved the clients. It does nothing unless the switch is still
+// waiting for the copy. The switch may have been abandoned, and a failover would then have to be undone by a failback.
 func (c *catchUp) failOverNow(p Partition) {
 	if c.s.switchUndecided(c.drained) {
 		p.Stop()
@@ -187,8 +196,10 @@ func (c *catchUp) storeCheckpoints(ctx context.Context, parts []Partition) {
 	}
 }
 
-// completeNote builds the ledger entry that reports to the switch which of this instance's partitions are fully copied. It returns nil if
-// the entry would cover no ledger partition, or would be too large. synced is nil if no groups were synced.
+// completeNote builds the ledger entry that reports to the switch which of this instance's partitions are fully copied. The entry lists
+// partitions of the ledger topic. It thereby covers all mirrored partitions whose states are stored there, apart from listed exceptions.
+//
+// completeNote returns nil if the list would be empty, or the entry too large. synced is nil if no groups were synced.
 func (c *catchUp) completeNote(synced *groups.SwitchSyncResult) *ledger.Note {
 	out := completenote.Complete{At: c.at, Except: map[string][]int32{}}
 	mine := c.s.co.Owned.Mine()

@@ -11,15 +11,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
 )
 
-// After a switch has moved the clients, each instance fails its fully copied partitions over in chunks. If a client is waiting for a
-// partition, the instance that serves the client writes the partition's failover command again. That partition then fails over at once.
+// To keep the clients' wait short, a switch moves the clients before most partitions have failed over. Afterwards, each instance fails its
+// partitions over, a chunk at a time.
+//
+// A client may need a partition before its chunk's turn. The instance that serves the client then writes the partition's failover command
+// to the ledger a second time. This is the signal to fail that partition over at once.
 
 const (
 	// chunkSize is how many idle partitions fail over together. It is small, so that a chunk doesn't delay a partition for which a client
 	// is waiting.
 	chunkSize = 400
-	// maxIdleInFirstChunk is the largest number of idle partitions that fail over together with the busy ones. A topic that is written in
-	// transactions may only seem idle, because new transactions wait while the switch is ARMED.
+	// maxIdleInFirstChunk limits the partitions without recent writes that fail over in the first chunk. If there are no more than this,
+	// they all join the first chunk, because clients may need them at once after all. A transactional producer's topic can seem unused,
+	// because new transactions wait while the switch is ARMED.
 	maxIdleInFirstChunk = 3 * chunkSize
 	// chunkTimeout limits the wait for one chunk of partitions to fail over, so that a partition without a leader doesn't delay the later
 	// chunks.
@@ -41,12 +45,15 @@ func (s *Mirror) watchDue(ctx context.Context) {
 }
 
 // failOverDue fails over this instance's partitions that still await their failover after a switch. It begins with the topics that were
-// written to recently. The other partitions are sorted by ledger partition, because each chunk costs one transaction for every ledger
-// partition in it.
+// written to recently. The other partitions follow in chunks of chunkSize.
+//
+// A chunk costs one transaction for each partition of the ledger topic that it writes to. So partitions whose states are stored together go
+// into the same chunk.
 func (s *Mirror) failOverDue(ctx context.Context) {
 	view := s.co.View
 	mine := s.co.Owned.Mine()
-	// An error is ignored, because this ledger entry only decides which partitions fail over first.
+	// SourceEndsNote lists the topics that were written to recently. An error is ignored, because the list only decides which partitions
+	// fail over first.
 	drained, _ := completenote.SourceEndsNote.Value(view, s.Name)
 	due := func(written bool) (parts []*ledger.Partition) {
 		for topic := range view.Topics() {

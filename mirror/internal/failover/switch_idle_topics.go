@@ -8,9 +8,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// With very many partitions, even a quick check of each one takes seconds. So an instance finds its idle topics in advance, when a switch
-// is ARMED. While clients wait, the instance checks only those partitions of idle topics that have changed. It halts the other partitions
-// after it has reported them as fully copied.
+// With very many partitions, even a quick check of each one would make clients wait for seconds during a switch. So when a switch is ARMED,
+// an instance finds the topics that have nothing left to copy, called idle topics. While clients wait, the instance checks a partition of
+// an idle topic only if the partition has changed. It reports the unchanged partitions as fully copied first, and halts their mirroring
+// afterwards.
 
 // idleTopics is the set of topics that need no copying during a switch, because their partitions on this instance are already fully copied.
 // The switch skips these topics while clients wait, which keeps the wait short.
@@ -74,7 +75,7 @@ func (q *idleTopics) snapshot() map[string]bool {
 	return maps.Clone(q.names)
 }
 
-// eachBusy calls f for each partition in the ledger, except the partitions of idle topics.
+// eachBusy calls f for each partition in the ledger. It skips the topics in c.idle, which a switch has found to be fully copied already.
 func (c *catchUp) eachBusy(f func(*ledger.Partition)) {
 	idle := c.idle.snapshot()
 	for topic := range c.s.co.View.Topics() {
@@ -84,8 +85,8 @@ func (c *catchUp) eachBusy(f func(*ledger.Partition)) {
 	}
 }
 
-// haltIdle halts the mirroring of the idle topics' partitions, which fail over after the clients have moved. A partition that has just
-// changed fails over at once instead.
+// haltIdle halts the mirroring of the topics in c.idle, which had nothing left to copy when the switch began. Their partitions then fail
+// over after the clients have moved. If a partition turns out not to be fully copied after all, it fails over at once instead.
 func (c *catchUp) haltIdle() {
 	trimmed := c.s.Host.Trimmed()
 	for topic := range c.idle.snapshot() {

@@ -16,10 +16,13 @@ import (
 // session without the caller listing them for every request.
 type idlePartitions struct {
 	numIdle      int
-	numWithoutID int                // the number of idle partitions without a topic id
-	sorted       []*cachedPartition // all entries in the order of a full request, or nil
+	numWithoutID int // the number of idle partitions without a topic id
+	// sorted caches all partitions of the session, idle or not, in the order of a full request. It is reset to nil when a partition is
+	// added or removed.
+	sorted []*cachedPartition
 
-	// withLastEpoch lists the idle partitions for which the broker may still have a LastFetchedEpoch cached.
+	// withLastEpoch lists the idle partitions that were last sent with a LastFetchedEpoch. The broker checks that epoch again for every
+	// request, so dropLastEpochs later sends them without it.
 	withLastEpoch   []*cachedPartition
 	lastDropAt      time.Time // when dropLastEpochs last ran, or the last full request was built
 	lastDropRequest uint64    // the number of the request at that time
@@ -32,11 +35,11 @@ func (s *Session) AtEnd(i int) bool {
 	return e.lastResponse != 0 && e.confirmable && e.high == e.sent.Offset
 }
 
-// MarkIdle keeps partition i of the request in all further requests, without the caller listing it. [Session.AtEnd] must be true for the
-// partition.
+// MarkIdle marks a partition as idle: it stays in the fetch session, although the caller no longer passes it to [Session.BuildRequest]. i
+// is the partition's index in the newest request, and [Session.AtEnd] must be true for it.
 //
-// The partition stays idle until the caller lists it again or calls [Session.UnmarkIdle], or until [Session.Read] reports it. Until then,
-// each response that is not throttled confirms that the partition is unchanged.
+// The partition stays idle until the caller passes it again or calls [Session.UnmarkIdle], or until [Session.Read] reports a change in it.
+// Until then, each response that is not throttled confirms that the partition is unchanged.
 func (s *Session) MarkIdle(i int) { s.setIdle(s.wanted[i], true) }
 
 // UnmarkIdle undoes [Session.MarkIdle] for a partition, if the partition is idle.
@@ -50,8 +53,8 @@ func (s *Session) UnmarkIdle(k partkey.Key) {
 // NumIdle returns the number of idle partitions.
 func (s *Session) NumIdle() int { return s.numIdle }
 
-// Len returns the number of partitions that have an index in the newest request. That includes the idle partitions that [Session.Read] has
-// reported since.
+// Len returns the number of partitions that [Session.Requested] can return. These are the partitions that the caller passed to the last
+// [Session.BuildRequest]. They are followed by any partitions that were marked as idle, and for which the response showed a change.
 func (s *Session) Len() int { return len(s.wanted) }
 
 // Requested returns partition i of the newest request.
@@ -108,8 +111,8 @@ func (s *Session) addIdle(req *kmsg.FetchRequest, now time.Time) {
 	}
 }
 
-// wantOmitted ends the idle state of the partitions that are missing from a full response. Only an incremental response confirms a
-// partition by omitting it.
+// wantOmitted handles partitions that the caller has marked as idle, and that are missing from a full response. It removes the mark, so
+// that the caller deals with them again. An omission means "unchanged" only in an incremental response.
 func (s *Session) wantOmitted() {
 	for _, e := range s.sorted {
 		if e.idle && e.lastResponse == 0 {
@@ -118,12 +121,12 @@ func (s *Session) wantOmitted() {
 	}
 }
 
-// A broker looks up a partition's LastFetchedEpoch whenever it reads the session, which is several times for each request. Once a leader
-// has accepted the LastFetchedEpoch, the CurrentLeaderEpoch is enough to detect a truncation, because only a new leader truncates a log. So
-// a partition that has been idle for dropEpochEvery is sent without its LastFetchedEpoch.
+// A broker checks the LastFetchedEpoch of every partition in a session several times for each request, which is wasted work for idle
+// partitions. Once a leader has accepted the LastFetchedEpoch, the CurrentLeaderEpoch is enough to detect a truncation, because only a new
+// leader truncates a log. So a partition that has been idle for dropEpochEvery is sent without its LastFetchedEpoch.
 //
-// If records then arrive with a different epoch, they are fetched again with the LastFetchedEpoch. Each full request has the
-// LastFetchedEpoch too.
+// If records then arrive whose leader epoch differs from the last fetched batch's, they are fetched again with the LastFetchedEpoch. Each
+// full request has the LastFetchedEpoch too.
 const (
 	dropEpochEvery = 5 * time.Second
 	lastEpochFrom  = 12 // the first version of Fetch with LastFetchedEpoch
@@ -134,16 +137,17 @@ func (s *Session) queueEpochDrop(e *cachedPartition) {
 	if e.dropQueued {
 		return // The partition is in the list already.
 	}
-	// If the request has no LastFetchedEpoch, there is nothing to drop. If the request has no CurrentLeaderEpoch, the LastFetchedEpoch must
-	// stay. Nothing else would then reveal that a new leader has truncated the log.
+	// Dropping the LastFetchedEpoch saves the broker work. But it may be dropped only if the request has a CurrentLeaderEpoch, because one
+	// of the two must reveal that a new leader has truncated the log.
 	if e.sent.LastEpoch >= 0 && e.sent.LeaderEpoch >= 0 && s.version >= lastEpochFrom {
 		e.dropQueued = true
 		s.withLastEpoch = append(s.withLastEpoch, e)
 	}
 }
 
-// dropLastEpochs adds to req the partitions that have been idle since its previous run, without their LastFetchedEpoch. It runs at most
-// once in dropEpochEvery.
+// dropLastEpochs makes the broker forget the LastFetchedEpoch of idle partitions, so that the broker needn't check it for every request. To
+// do so, it lists these partitions in req with a LastFetchedEpoch of -1. It acts at most once in dropEpochEvery, and only on partitions
+// that have been idle since the last time.
 func (s *Session) dropLastEpochs(req *kmsg.FetchRequest, now time.Time) {
 	if now.Sub(s.lastDropAt) < dropEpochEvery {
 		return
@@ -162,8 +166,8 @@ func (s *Session) dropLastEpochs(req *kmsg.FetchRequest, now time.Time) {
 	s.lastDropRequest = s.request
 }
 
-// beginsWithEpoch reports whether the first batch of a response has the given leader epoch. If so, the source's log still has all the
-// records that were fetched before that batch.
+// beginsWithEpoch reports whether the first batch of a response has the given leader epoch. The caller passes the epoch of the last batch
+// that it fetched before. If the two are equal, the source's log still has all the records that were fetched earlier.
 func beginsWithEpoch(a *PartitionResponse, epoch int32) bool {
 	b, _, err := protocol.NextBatch(a.RecordBatches)
 	return err == nil && b.PartitionLeaderEpoch() == epoch

@@ -50,8 +50,8 @@ type PartitionResponse = kmsg.FetchResponseTopicPartition
 // and the last response's offsets. It is used to build incremental requests, and to interpret omissions.
 type cachedPartition struct {
 	sent Partition
-	// lastRequest is the number of the last request for which the caller listed the partition, or in which it stopped being idle.
-	// lastResponse is the number of the last request whose response contained the partition. 0 means none.
+	// lastRequest is the number of the last request for which the partition was in Session.wanted. lastResponse is the number of the last
+	// request whose response contained the partition. 0 means none.
 	lastRequest, lastResponse uint64
 	index                     int // the partition's index in the request lastRequest
 	high, stable, start       int64
@@ -77,16 +77,20 @@ type Session struct {
 	request       uint64 // the number of the last request, counting from 1
 	entries       map[partkey.Key]*cachedPartition
 	names         map[[16]byte]string
-	wanted        []*cachedPartition // the partitions that were wanted in the last request, by index
-	// toForget lists the partitions that are removed from the session, unless the caller lists them for the next request.
+	// wanted holds the partitions that the caller passed to the last BuildRequest, in the same order. Read appends the idle partitions that
+	// have changed.
+	wanted []*cachedPartition
+	// toForget holds partitions that the next request will remove from the session, unless the caller passes them to BuildRequest again.
 	toForget []*cachedPartition
 
 	idlePartitions
 }
 
 // BuildRequest writes the session's fields and the partitions into req, whose version must be set. want lists all partitions to read,
-// except for the idle ones. The request is incremental only if the previous request got a response without errors, diverging epochs or open
-// transactions.
+// except for those marked with [Session.MarkIdle].
+//
+// The request is incremental only if the previous request got a response without errors or diverging epochs. That response must also show
+// no open transaction, because an incremental response omits a partition even if its last stable offset has changed.
 func (s *Session) BuildRequest(req *kmsg.FetchRequest, want []Partition, now time.Time) {
 	s.request++
 	same := s.match(want)
@@ -130,19 +134,22 @@ func (s *Session) BuildRequest(req *kmsg.FetchRequest, want []Partition, now tim
 func (s *Session) needsFull(req *kmsg.FetchRequest, same bool, now time.Time) bool {
 	switch {
 	case !s.incrementalOK:
-		// There is no session, or the last response is missing. Or that response had a partition whose state an omission can't confirm,
-		// such as an error.
+		// There is no session, or the last response is missing. Or that response had a partition with an error, a diverging epoch or an
+		// open transaction. An incremental response might not show when that changes.
 		return true
 	case !same:
-		return true // The broker's cached offsets may belong to another log, so an omission would prove nothing.
+		// A partition may have a different log now. If its offsets equalled the old log's by chance, an incremental response would omit it
+		// as unchanged.
+		return true
 	case req.Version != s.version:
 		return true // The session was begun with another version of Fetch.
 	}
 	return now.Sub(s.began) >= Lifetime
 }
 
-// match finds or creates the entry of each partition in want. It returns false if a partition's topic id or leader epoch has changed. The
-// partition may then have a different log, whose high watermark could equal the cached value by chance.
+// match sets s.wanted to the partitions in want, and adds any new ones to s.entries. It returns false if a partition's topic id or leader
+// epoch has changed. The partition may then have a different log. If that log had the same high watermark by chance, an incremental
+// response would omit the partition as unchanged.
 func (s *Session) match(want []Partition) (same bool) {
 	if s.entries == nil {
 		s.entries = map[partkey.Key]*cachedPartition{}
@@ -167,7 +174,7 @@ func (s *Session) match(want []Partition) (same bool) {
 	return same
 }
 
-// want adds e to the wanted partitions of the newest request, at the next index.
+// want appends e to s.wanted, the list of partitions whose responses are passed to the caller. It also clears e's idle mark.
 func (s *Session) want(e *cachedPartition) {
 	s.setIdle(e, false)
 	e.lastRequest = s.request
@@ -233,11 +240,11 @@ func (s *Session) Lost(resp *kmsg.FetchResponse) bool {
 	return false
 }
 
-// Read processes a response that has no error code, and for which [Session.Lost] is false. It calls each for every partition in the
-// response, with the partition's index in the request.
+// Read processes a response that has no error code, and for which [Session.Lost] is false. It calls the given function for every partition
+// in the response, with the partition's index in the request.
 //
-// An idle partition is skipped, unless the response reports a change in it, or is a full response that omits it. In these two cases the
-// partition stops being idle, and gets the next index after the wanted partitions ([Session.Requested]).
+// Partitions that were marked with [Session.MarkIdle] are normally skipped. Such a partition loses its mark if the response shows a change
+// in it, or if a full response omits it. It then gets a new index, after those of the requested partitions ([Session.Requested]).
 func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *PartitionResponse)) error {
 	s.id = resp.SessionID // The id is 0 if the broker's session cache is full. The next request then tries again to create a session.
 	incrementalOK := s.id != 0 && !s.Disabled
@@ -268,7 +275,9 @@ func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *PartitionRe
 				s.want(e)
 			}
 			if e.epochDropped && !beginsWithEpoch(a, e.sent.LastEpoch) {
-				a.RecordBatches = nil // The records are discarded, and the next request fetches them with the LastFetchedEpoch.
+				// This Fetch had no LastFetchedEpoch, so the broker has not checked whether the logs have diverged. The records don't begin
+				// with the last fetched epoch, so they are discarded. The next request fetches them again, with that check.
+				a.RecordBatches = nil
 			}
 			each(e.index, a)
 		}
@@ -280,7 +289,8 @@ func (s *Session) Read(resp *kmsg.FetchResponse, each func(i int, a *PartitionRe
 	return nil
 }
 
-// changedBy reports whether the response a differs from what an omission of the partition would have meant.
+// changedBy reports whether a partition's response has anything new compared with the cached state e, such as records or a different high
+// watermark.
 func (e *cachedPartition) changedBy(a *PartitionResponse) bool {
 	if len(a.RecordBatches) > 0 || !confirmable(a) {
 		return true // The partition has records, an error, a diverging epoch or an open transaction.
@@ -296,7 +306,8 @@ func confirmable(a *PartitionResponse) bool {
 	case a.DivergingEpoch.Epoch >= 0 || a.DivergingEpoch.EndOffset >= 0:
 		return false // An omission means that the partition has no diverging epoch.
 	}
-	// An omission says nothing about the last stable offset, so that offset must equal the high watermark.
+	// A broker omits a partition even if its last stable offset has changed. But if the last stable offset has reached the high watermark,
+	// it can't advance unless the high watermark does too.
 	return a.HighWatermark >= 0 && a.LastStableOffset == a.HighWatermark
 }
 

@@ -244,13 +244,16 @@ func (s *Sync) decideEntry(g *groupState, e *offsetEntry, x syncPass) Decision {
 	copyable := e.src.At >= 0 && !g.members // The source has an offset, and no member on the destination prevents a commit.
 	lastSyncOfSwitch := x.fenced
 	if lastSyncOfSwitch && copyable && p.copies.Has(g.name) {
-		// The ledger says that Lockstep has copied this offset. So the checks before the switch have assumed that the offset will be
-		// overwritten. OriginSource makes sure of that, even if the offset is above the source's. Otherwise the group would skip records.
+		// The ledger lists the destination's offset as copied by Lockstep, so the switch's gates have assumed that it will be overwritten.
+		// Setting OriginSource lets Decide overwrite the offset even if it is above the source's. If a higher offset stayed, the group
+		// would skip records.
 		facts.Origin = OriginSource
 	}
 	truncation := p.LowestTruncation(e.comparedCycle, e.dst)
 	if g.share {
-		truncation = -1 // A share group's offset was translated with the current log, so it already reflects any truncation.
+		// A share group's offset has just been converted from the broker's numbering to the clients' numbering. That conversion already
+		// takes any truncation into account.
+		truncation = -1
 	}
 	d := Decide(e.src, e.dst, facts, &p.bounds, truncation)
 
@@ -288,7 +291,8 @@ func (e *offsetEntry) markSynced(now time.Time, dst Offset) {
 	}
 }
 
-// stillOwns reports whether this instance has been the one that mirrors a partition, without interruption, since p was created.
+// stillOwns reports whether this instance still mirrors the partition, and has done so without interruption since it allocated the struct
+// p.
 func (s *Sync) stillOwns(p *Partition) bool {
 	return s.o.Owns(p.Key, p.lastSyncDone) && s.ownershipSeq(p.Key) == p.ownershipSeq
 }
@@ -297,8 +301,8 @@ func (s *Sync) mayWrite(p *Partition) bool {
 	return s.stillOwns(p) && (s.o.SwitchDecided == nil || !s.o.SwitchDecided(p.Key))
 }
 
-// commit commits a job's offsets on the destination. It skips the partitions that this instance no longer mirrors, and those whose clients
-// a switch has decided to move.
+// commit commits the group offsets in j on the destination. It skips a partition if this instance no longer mirrors it, or if a switch has
+// already decided to move the partition's clients.
 func (s *Sync) commit(ctx context.Context, j commitJob, x syncPass) {
 	var list []partitionCommit
 	var indexes []int
@@ -311,8 +315,8 @@ func (s *Sync) commit(ctx context.Context, j commitJob, x syncPass) {
 	if len(list) == 0 || ctx.Err() != nil {
 		return
 	}
-	// The commit is not cancelled with ctx, so a failover waits for it. An abandoned commit could reach the broker after a later commit,
-	// and overwrite it.
+	// A failover cancels ctx, but it must wait for this commit to finish. An abandoned commit could reach the broker after a later commit,
+	// and overwrite it. So the commit ignores the cancellation.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
 

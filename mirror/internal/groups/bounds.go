@@ -11,8 +11,8 @@ import (
 // noticed that. It is kept to find the groups that have committed beyond the truncation, and so would skip records.
 type truncation struct {
 	at int64
-	// upTo is where the log had ended before the truncation. It is known only for a truncation that was found from the ledger alone, and is
-	// -1 otherwise.
+	// upTo is the log's end offset before the truncation. Only failbackTruncation computes it. For a truncation that was found by comparing
+	// two versions of the log, upTo is -1.
 	upTo  int64
 	cycle int32
 }
@@ -28,37 +28,44 @@ type Partition struct {
 	activeSlot *active.Entry[*Partition]
 	id         int32 // the sort key of a group's entries
 	dropped    bool  // another instance mirrors the partition now, or has mirrored it in the meantime
-	// ownershipSeq changes whenever this instance takes the partition over. All of the state in this struct was read under the same value.
-	// While a sync cycle waits for an unreachable source, the partition can move to another instance and back. That cycle must not
-	// overwrite the newer offsets that the other instance has copied in the meantime.
+	// ownershipSeq identifies the period in which this instance mirrors the partition. Each takeover begins a new period, and this struct
+	// is valid for only one period.
+	//
+	// The value is checked before each commit. While a sync cycle waits for an unreachable source, the partition can move to another
+	// instance and back. The cycle must not then overwrite the newer offsets that the other instance has copied.
 	ownershipSeq int64
 	bounds       Bounds
 	reason       Reason // why the partition's groups are not synced now, or 0
 	since        int64  // when reason was set, in Unix seconds
 
 	cycle        int32 // the sync cycle of the newest Update
-	beganCycle   int32 // the sync cycle since which the source's commits have been read
+	beganCycle   int32 // the sync cycle in which this instance began, or resumed, syncing the partition's group offsets
 	changedCycle int32 // the sync cycle in which bounds last changed
 
-	lastLog      *epoch.Log // the log at the newest Update during which the partition was mirrored
-	lastPosition int64      // the next offset to mirror, at the time of lastLog
+	// lastLog is the description of the partition's copy, as last seen while the partition was mirrored. Comparing it with the current
+	// description reveals truncations.
+	lastLog      *epoch.Log
+	lastPosition int64 // the next offset to mirror, at the time of lastLog
 	truncations  []truncation
-	refill       Refill // the Refill in the newest bounds, kept so that it is not applied again to a later truncation
+	// refill is the last seen range of records that a failback has truncated and will mirror again. It is kept to tell a new range from a
+	// range that was handled already.
+	refill Refill
 
-	// the source's newest log start offset that waits for other partitions to catch up (at the commit barrier), or 0
+	// blockedStart is the source's new log start offset while it may not be applied to the copy yet, or 0. An application may have deleted
+	// its input after writing its output, so the output must be mirrored first.
 	blockedStart int64
 
 	copies       *groupreport.Copies // the ledger's list of the groups whose offsets Lockstep has copied, or nil
 	copiesLoaded bool                // the ledger's list has been read, and the offsets in it have been marked as copied by Lockstep
-	// hadCopies is set if either cluster's ledger had a list of copied offsets when the lists were loaded. A new list must then be written
-	// even if it is empty.
+	// hadCopies is set if either cluster's ledger already had a list of the groups whose offsets Lockstep has copied. That old list must be
+	// superseded, so the new list is written even if it is empty.
 	hadCopies     bool
 	copiesUnsaved bool // the ledger's list of copied offsets may be out of date
 
 	lastSyncDone bool // the failover's last sync is done, so the source's commits are ignored
 	mirroredBack bool // At the last check, the source was mirroring this partition from the destination. See [offsetEntry.isEcho].
 	report       *report
-	handledSeq   int64 // Seq of the newest operator's request that was handled
+	handledSeq   int64 // the sequence number of the last `lockstep groups sync` request that was handled
 }
 
 // failedOver reports whether the partition is STOPPED, so that clients can write to it.
@@ -66,8 +73,9 @@ func (p *Partition) failedOver() bool {
 	return p.lastSyncDone && p.reason == Stopped && p.bounds.FailedOver
 }
 
-// Update stores a partition's bounds, which say where its log starts and ends, and remembers any truncation since the last call. why is 0
-// if the partition's groups can be synced now. cycle is the number of the sync loop's current iteration.
+// Update sets the current start and end of the partition's copy, and remembers any truncation since the last call. The parameter why is the
+// reason that the partition's groups can't be synced now, or 0 if they can. The parameter cycle is the number of the sync loop's current
+// iteration.
 func (p *Partition) Update(b Bounds, why Reason, cycle int32) {
 	p.markActive()
 	p.reason = why
@@ -90,25 +98,26 @@ func (p *Partition) Update(b Bounds, why Reason, cycle int32) {
 	// Only a failover passes bounds with Final set. So any other bounds show that a failed-over partition is being mirrored again.
 	resumed := p.lastSyncDone && !b.Final
 	if p.lastLog == nil || (at < 0 && resumed) {
-		// This is the first call, or the log shows no truncation (at < 0) since before the failover. A failback may nevertheless have
-		// truncated records that clients wrote to the destination. Groups with an offset above that truncation would skip records.
-		// failbackTruncation finds such a truncation from the ledger's description of the log.
+		// Comparing two versions of the log can miss a failback's truncation. At the first call, there is no older version. After a
+		// failover, the older version ends before the records that clients then wrote, and a failback may have truncated those. Groups with
+		// an offset above the truncation would skip records, so it is looked up in the ledger's description of the log.
 		at, upTo = failbackTruncation(b.Log)
 	}
 	if resumed {
 		p.lastSyncDone = false
 		p.beganCycle = cycle
 		p.copiesLoaded = false
-		// The report may contain the outcome of a `lockstep groups sync` that was never stored. So that request counts as unhandled again.
+		// p.report is discarded. It may hold the result of a `lockstep groups sync` request, and that result may not be in the ledger yet.
+		// So the request must be handled again.
 		p.report = nil
 		p.handledSeq = 0
 	}
 
 	inRefill := b.Refill.From <= at && at < b.Refill.To
 	if at >= 0 && b.Refill != p.refill && inRefill {
-		// Refill is the range of records that a failback has truncated although both clusters have them. These records are mirrored again
-		// at the same offsets, so only the groups beyond that range are rewound (R7). If the same Refill was seen before (p.refill), it
-		// belongs to an earlier truncation and is ignored.
+		// To remove a whole transaction, a failback may also truncate records that both clusters have (R7). Those records, b.Refill, are
+		// mirrored again at the same offsets. So only group offsets beyond that range have to be lowered. If the same range was seen before
+		// (p.refill), it belongs to an earlier truncation and is ignored.
 		at = b.Refill.To
 	}
 	p.refill = b.Refill
@@ -125,8 +134,9 @@ func (p *Partition) Update(b Bounds, why Reason, cycle int32) {
 	p.lastPosition = b.Position
 }
 
-// LowestTruncation returns the offset of the lowest truncation that can affect dst, or -1. dst is a group's offset on the destination.
-// comparedCycle is the sync cycle in which dst was last compared with the log, and only later truncations count.
+// LowestTruncation returns the lowest offset at which the partition's copy was truncated since the sync cycle comparedCycle, or -1. The
+// caller uses it to check whether a group's commit on the destination, dst, refers to truncated records. A truncation is ignored if the log
+// is known to have ended below that commit beforehand.
 func (p *Partition) LowestTruncation(comparedCycle int32, dst Offset) int64 {
 	lowest := int64(-1)
 	for _, c := range p.truncations {
@@ -150,7 +160,8 @@ func FinalBounds(l *epoch.Log) Bounds {
 	return Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: -1, Final: true}
 }
 
-// FailedOverBounds returns the bounds of a STOPPED partition. end is the source offset at which mirroring ended.
+// FailedOverBounds returns the start and end of a STOPPED partition's copy, against which group offsets are checked. end is the source
+// offset at which mirroring ended.
 func FailedOverBounds(l *epoch.Log, end int64) Bounds {
 	end = max(end, l.Start)
 	return Bounds{Log: l, Start: l.Start, End: end, Position: end, Verified: -1, FailedOver: true}

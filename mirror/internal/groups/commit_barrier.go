@@ -12,14 +12,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// This file implements the commit barrier, at which the source's group offsets wait before they are copied. A consumer produces its output
-// and then commits. If the commit were mirrored and the output were not, a failover would lose that output for good. Lockstep can't know to
-// which topics a group produces. So it reads the source's high watermarks after the offsets, and the offsets wait until every partition of
-// the mirror is copied that far (R9).
+// This file implements the commit barrier, at which the source's group offsets wait before they are copied. An application writes its
+// output and then commits its input offsets. If the commit were mirrored and the output were not, a failover would lose that output for
+// good. Lockstep can't know which topics hold the output. So it first reads the group offsets, and then the source's high watermarks. The
+// offsets wait until every partition of the mirror is copied up to its high watermark (R9).
 //
 // But one partition must not block all groups for hours, so some partitions are exempt: offsets don't wait for them. A partition is exempt
-// at once during its first copy or a rebuild, and after a time limit if it is stuck. It stays exempt until it has caught up, and status
-// warns of it. A paused partition is never exempt, because the operator can resume it at any time and has not agreed to a loss.
+// at once while it is copied for the first time, or while its compacted copy is written anew. A stuck partition becomes exempt after a time
+// limit. `lockstep status` shows a warning until an exempt partition has caught up. A paused partition is never exempt, because the
+// operator can resume it at any time and has not agreed to a loss.
 
 // CopyState is a coarse state of a partition's mirroring, such as copying, stalled or failed over. It shows whether group offsets that wait
 // for the partition can expect it to catch up with the source.
@@ -36,7 +37,7 @@ const (
 )
 
 // CopyProgress describes up to which source offset a partition is mirrored, and the state of its mirroring. It is used to decide when group
-// offsets may be copied, because they wait until all partitions have caught up.
+// offsets may be copied. A group's commit is copied only after every partition's copy has the records that the source had at that commit.
 type CopyProgress struct {
 	// Copied is the source offset below which all committed records are written to the copy or to the spool. If another instance mirrors
 	// the partition, Copied is at first equal to Stored. withPeers raises it to the value that the other instance has published.
@@ -45,8 +46,8 @@ type CopyProgress struct {
 	State  CopyState
 	// FailoverID is the same for all partitions of one failover command, and 0 if the partition has no such command.
 	FailoverID int64
-	// Switched is set if a switch has moved the partition's clients. Such a partition is not in its first copy, and it resumes mirroring
-	// together with all other partitions.
+	// Switched is set if the partition takes part in a switch. Group offsets then wait for the partition even if it is new to the mirror or
+	// is STOPPED. The destination already has such a partition's records, and all of the switch's partitions resume mirroring together.
 	Switched bool
 	// Idle is set if a switch has found the partition fully copied. While the switch made producers wait, the position stored in the ledger
 	// was equal to the source's end.
@@ -56,10 +57,11 @@ type CopyProgress struct {
 }
 
 const (
-	// stallLimit is how long offsets wait for a partition that has failed or has no leader. It is longer than a leader election and the
-	// first retries after a failure.
+	// stallLimit is how long a partition that has failed or has no leader may delay the copying of group offsets. Afterwards, the offsets
+	// are copied although the partition lags. The limit is longer than a leader election and the first retries after a failure.
 	stallLimit = 30 * time.Second
-	// StuckLimit is how long offsets wait for a partition that makes no progress but reports no failure.
+	// StuckLimit is how long a partition may delay the copying of group offsets if it makes no progress but reports no failure. Afterwards,
+	// the offsets are copied although the partition lags.
 	StuckLimit = 5 * time.Minute
 	// markerWait is the pause between reading group offsets and requesting the source's high watermarks. A transaction's markers reach the
 	// offsets topic and the output topics at about the same time, but in no fixed order.
@@ -74,19 +76,21 @@ const (
 	unknownEnd = math.MaxInt64
 )
 
-// barrierRound is a batch of group offsets and log start offsets from the source that wait together before they are copied. After the batch
-// is read, Lockstep reads the source's high watermarks. The batch is released when all partitions are mirrored up to those high watermarks.
+// barrierRound is a set of group offsets and log start offsets that were read from the source, and may not be copied yet. The groups'
+// applications may have written output before committing, and that output must be mirrored first. So Lockstep reads the source's high
+// watermarks next, and releases the whole set when all partitions are mirrored that far.
 type barrierRound struct {
 	offsets    map[*groupState][]blockedOffset
 	since      time.Time
 	endsReadAt time.Time // zero until the source has returned its high watermarks for this round
 	required   requiredEnds
-	// The round's offsets were committed after this time. The field is nil until the sync cycle that began the round has ended.
+	// committedAfter is a time before all commits in this round. It is nil until the sync loop has finished the iteration that created the
+	// round.
 	committedAfter *time.Time
 
 	starts map[*Partition]int64
-	// uncheckedAt is when a log start offset was last added to the round. It is zero if releaseUnreadStarts has checked all of the round's
-	// log start offsets.
+	// uncheckedAt is when a log start offset was last added to the round. releaseUnreadStarts sets it to zero after it has looked for log
+	// starts that need not wait, because no group reads their partition.
 	uncheckedAt time.Time
 }
 
@@ -99,11 +103,12 @@ type blockedOffset struct {
 	sourceCommit
 }
 
-// requiredEnds maps partitions to the source's high watermarks that their copies have not reached yet. Waiting group offsets may be copied
-// once all of these high watermarks are reached.
+// requiredEnds maps partitions to the source's high watermarks that their copies have not reached yet. Group offsets are copied only once
+// all of these are reached, so that a commit is never copied before the output that its application wrote.
 type requiredEnds map[partkey.Key]int64
 
-// dropReached removes the partitions that have reached their required end. It returns the highest CopyState among the remaining partitions.
+// dropReached removes each partition whose copy has reached its high watermark in n. It returns the worst state among the remaining
+// partitions. The values of CopyState are ordered from best (Copying) to worst (FailedOver).
 func (n requiredEnds) dropReached(progress map[partkey.Key]CopyProgress) (worst CopyState) {
 	for k, end := range n {
 		if r, ok := progress[k]; ok && r.Copied >= end {
@@ -115,12 +120,15 @@ func (n requiredEnds) dropReached(progress map[partkey.Key]CopyProgress) (worst 
 	return worst
 }
 
-// lagState tracks whether one partition's copy lags behind the source, and for how long it has been stuck. Group offsets are normally
-// copied only after all partitions have caught up. lagState decides whether this partition is exempt from that rule.
+// lagState tracks whether one partition's copy lags behind the source, and for how long it has been stuck. A lagging partition normally
+// delays the copying of all group offsets. lagState says whether the partition is exempt, so that offsets are copied without waiting for
+// it. That happens during a first copy, for example, or when the partition is stuck for too long.
 type lagState struct {
-	paused      bool
-	exempt      bool
-	givenUp     bool  // The partition was stuck for too long and has made no progress since, so not even a failover waits for it.
+	paused bool
+	exempt bool
+	// givenUp is set if the partition was stuck for too long, and has made no progress since. Group offsets don't wait for such a partition
+	// even while it fails over. They do wait for any other exempt partition that is failing over.
+	givenUp     bool
 	exemptUntil int64 // the offset at which the exemption ends, or unknownEnd
 
 	copied     int64
@@ -144,14 +152,15 @@ func (st *lagState) stuckTooLong(now time.Time) bool {
 // A retry that fails again doesn't count as progress.
 func (st *lagState) track(r CopyProgress, end int64, now time.Time) {
 	if r.State == Paused && end != unknownEnd {
-		// A paused partition is never exempt, unless its end is unknown. An unknown end may mean that the source has deleted the topic.
+		// Group offsets keep waiting for a paused partition, without a time limit. This applies only if the source has returned the
+		// partition's high watermark, because otherwise the topic may have been deleted.
 		*st = lagState{paused: true, exemptUntil: unknownEnd, copied: r.Copied}
 		return
 	}
 
 	progressed := r.Copied != st.copied && r.State == Copying
 	if r.Copied >= end || progressed {
-		// The partition has caught up or is being copied again. So if it fails over, group offsets wait for it again.
+		// The partition has caught up or is being copied again, so it no longer counts as stuck for good.
 		st.givenUp = false
 	}
 	if r.Copied != st.copied || r.Copied >= end || r.State >= FailingOver {
@@ -170,8 +179,9 @@ func (st *lagState) track(r CopyProgress, end int64, now time.Time) {
 		st.givenUp = true
 		st.exemptUntil = unknownEnd
 	} else if st.exempt && r.State == Copying {
-		// Offsets wait for the partition again once it has reached a fixed offset. The partition can reach a fixed offset even if it always
-		// lags a little.
+		// The partition is being copied, but group offsets don't wait for it yet. They wait again once it reaches the high watermark that
+		// the source had when the copying began. The current high watermark would be a bad target, because a partition that always lags a
+		// little never reaches it.
 		st.exemptUntil = min(st.exemptUntil, end)
 		st.exempt = r.Copied < st.exemptUntil
 	}
@@ -190,16 +200,16 @@ type commitBarrier struct {
 	needsEnds bool
 	running   bool                      // at least one partition of the mirror is not STOPPED
 	ends      map[partkey.Key]sourceEnd // the high watermarks in the source's newest response
-	// clampedRound is the oldest released round with an offset beyond the known end of the copy. Only the next sync cycle can write such an
-	// offset in full; see Sync.releaseRounds.
+	// clampedRound is the oldest set of group offsets that left the queue with an offset beyond the known end of the copy. That end is
+	// committed instead, and only the next sync cycle commits the real offset; see Sync.releaseRounds.
 	clampedRound *barrierRound
 	exemptBehind []partkey.Key // the partitions that are behind the high watermarks in ends, but that offsets don't wait for
 
 	sourceStarts map[partkey.Key]sourceEnd // the source's log start offsets, as readSourceStarts has read them
 }
 
-// add puts a group's newly read offsets into the newest round, which is a batch of offsets that wait together. Offsets that were released
-// already are skipped.
+// add queues a group's newly read offsets, which may be copied only after the mirror has caught up with the source. The offsets join the
+// newest set in the queue (a round). Offsets that may already be copied are skipped.
 func (b *commitBarrier) add(g *groupState, x syncPass, now time.Time) {
 	var blocked []blockedOffset
 	for i := range g.entries {
@@ -212,8 +222,9 @@ func (b *commitBarrier) add(g *groupState, x syncPass, now time.Time) {
 	}
 }
 
-// openRound returns the round (a batch of waiting offsets) to which further offsets are added, and starts a new round if needed.
-// Afterwards, the source's high watermarks must be read anew for that round.
+// openRound returns the newest round in the queue, and first appends a new round if needed. A round is a set of group offsets that wait
+// until the mirror reaches the source's high watermarks. Those high watermarks must be read after the offsets. The caller is about to add
+// offsets, so openRound marks the high watermarks as not read.
 func (b *commitBarrier) openRound(now time.Time) *barrierRound {
 	if b.needsNewRound() {
 		b.rounds = append(b.rounds, &barrierRound{offsets: map[*groupState][]blockedOffset{}, starts: map[*Partition]int64{}, since: now})
@@ -223,14 +234,15 @@ func (b *commitBarrier) openRound(now time.Time) *barrierRound {
 	return r
 }
 
-// needsNewRound reports whether further offsets start a new batch of waiting offsets (a round), instead of joining the newest batch.
+// needsNewRound reports whether newly read group offsets get a round of their own, instead of joining the newest round. A round is a set of
+// offsets that are copied together, once the mirror has reached the source's high watermarks.
 func (b *commitBarrier) needsNewRound() bool {
 	n := len(b.rounds)
 	switch {
 	case n == 0:
 		return true
 	case b.rounds[n-1].endsReadAt.IsZero():
-		// The source's high watermarks have not been read for the newest round yet, so they will cover these offsets too.
+		// The newest round has no high watermarks to wait for yet. So adding more offsets to it delays nothing.
 		return false
 	case n >= maxRounds:
 		return false // Another round would take too much memory.
@@ -239,8 +251,9 @@ func (b *commitBarrier) needsNewRound() bool {
 	return b.rounds[n-1].nonEmpty()
 }
 
-// observe updates which partitions are exempt, which means that offsets don't wait for them. The map must contain all partitions of the
-// mirror.
+// observe updates which partitions may delay the copying of group offsets. Offsets normally wait until every partition has caught up with
+// the source. But they don't wait for a partition that will take long, such as one in its first copy. progress must contain all partitions
+// of the mirror.
 func (b *commitBarrier) observe(progress map[partkey.Key]CopyProgress, now time.Time) {
 	maps.DeleteFunc(b.lagStates, func(k partkey.Key, _ *lagState) bool {
 		_, ok := progress[k]
@@ -253,7 +266,8 @@ func (b *commitBarrier) observe(progress map[partkey.Key]CopyProgress, now time.
 	b.observeSome(progress)
 }
 
-// observeSome is like observe, but accepts a map with only some of the mirror's partitions.
+// observeSome updates which of the given partitions may delay the copying of group offsets. Unlike observe, it accepts a map with only some
+// of the mirror's partitions.
 func (b *commitBarrier) observeSome(progress map[partkey.Key]CopyProgress) {
 	first := b.lagStates == nil
 	if first {
@@ -262,9 +276,9 @@ func (b *commitBarrier) observeSome(progress map[partkey.Key]CopyProgress) {
 	for k, r := range progress {
 		st := b.lagStates[k]
 		if st == nil {
-			// A first copy may take hours, so no offsets wait for it. A partition is in its first copy if it has appeared since the first
-			// call, or has no position in the ledger. The exception is a partition whose clients a switch has moved, because it already has
-			// its records.
+			// Copying a partition for the first time may take hours, so it must not delay the copying of group offsets. A partition counts
+			// as new if it has no position in the ledger, or if it has appeared since the mirror's partitions were first observed. A
+			// partition that takes part in a switch is never new, because the destination already has its records.
 			firstCopy := !r.Switched && (!first || r.Stored < 0)
 			st = &lagState{exempt: firstCopy, exemptUntil: unknownEnd}
 			b.lagStates[k] = st
@@ -277,9 +291,9 @@ func (b *commitBarrier) observeSome(progress map[partkey.Key]CopyProgress) {
 			st.exemptUntil = unknownEnd
 		}
 
-		// needsEnds causes the source's high watermarks to be read even while no offset waits. They can show that a partition has caught
-		// up, so that offsets must wait for it again. They can also show that a stalled partition has lagged for so long that offsets
-		// should no longer wait for it.
+		// In two cases, the source's high watermarks must be read even while no group offset is queued. An exempt partition may have caught
+		// up, and then future offsets must wait for it like for any other partition. Or a stalled partition may have lagged for so long
+		// that it becomes exempt.
 		catchingUp := st.exempt && r.State == Copying
 		stalled := !st.givenUp && r.State == Stalled
 		b.needsEnds = b.needsEnds || catchingUp || stalled
@@ -287,12 +301,13 @@ func (b *commitBarrier) observeSome(progress map[partkey.Key]CopyProgress) {
 	}
 }
 
-// readEnds reads the source's high watermarks. The newest batch of waiting offsets (round) then waits until the partitions are mirrored up
-// to those high watermarks. x selects the partitions whose offsets the caller is about to write.
+// readEnds reads the source's high watermarks, and makes them the target for the most recently read group offsets. Those offsets are copied
+// once all partitions are mirrored up to the target, so that the applications' output is copied first. x selects the partitions whose
+// offsets the caller is about to write.
 func (s *Sync) readEnds(ctx context.Context, progress map[partkey.Key]CopyProgress, x syncPass) {
 	b := &s.barrier
-	// Offsets wait for a STOPPED partition only if their own partition is part of the same failover. failovers holds the ids of the
-	// failovers whose partitions still count for that wait.
+	// A STOPPED partition normally doesn't delay the copying of group offsets. It does if its failover is still under way, or includes a
+	// partition whose offsets the caller is about to write. failovers collects the ids of those failovers.
 	failovers := map[int64]bool{}
 	for k, r := range progress {
 		p := s.find(k.Topic, k.Partition)
@@ -307,7 +322,7 @@ func (s *Sync) readEnds(ctx context.Context, progress map[partkey.Key]CopyProgre
 	}
 	keys := slices.DeleteFunc(slices.Collect(maps.Keys(progress)), func(k partkey.Key) (leftOut bool) {
 		if progress[k].Idle {
-			// No offset has to wait for the partition, because a switch has found it fully copied and makes its producers wait.
+			// The partition's high watermark is not needed. A switch has found the partition fully copied, and makes its producers wait.
 			return true
 		}
 		// A partition of an earlier failover is left out, because it will never reach the source's end.
@@ -319,7 +334,7 @@ func (s *Sync) readEnds(ctx context.Context, progress map[partkey.Key]CopyProgre
 		return
 	}
 	if len(ends) == 0 && len(keys) > 0 {
-		return // The source has returned no high watermark at all. The round stays as it is, and a later call tries again.
+		return // The source has returned no high watermark at all. The group offsets go on waiting, and a later call tries again.
 	}
 
 	s.dropTruncatedEnds(ctx, ends, x)
@@ -344,8 +359,8 @@ func (s *Sync) readEnds(ctx context.Context, progress map[partkey.Key]CopyProgre
 		case r.Copied >= end:
 			// The copy has all records that the source has.
 		case st.exempt && (r.FailoverID == 0 || st.givenUp):
-			// The partition is exempt, so offsets don't wait for it. The exemption doesn't apply during the partition's own failover,
-			// unless the partition has been stuck for too long (givenUp).
+			// Group offsets are copied without waiting for this partition, for example because it is in its first copy. But a partition
+			// that is failing over gets this exemption only if it has been stuck for too long (givenUp).
 			b.exemptBehind = append(b.exemptBehind, k)
 		default:
 			need[k] = end
@@ -360,14 +375,15 @@ func (s *Sync) readEnds(ctx context.Context, progress map[partkey.Key]CopyProgre
 	}
 }
 
-// release releases the batches of waiting offsets (rounds) for which all partitions have caught up. After reading the source's high
-// watermarks for a new round, it waits up to the given time for the partitions. It sends requests to the source only if sourceUp is set.
+// release allows queued group offsets to be copied if the mirror has caught up. Caught up means that all partitions have reached the high
+// watermarks that the source had after the offsets were read. If release has just read those high watermarks, it gives the mirror up to the
+// duration wait to reach them. It sends requests to the source only if sourceUp is set.
 func (s *Sync) release(ctx context.Context, x syncPass, sourceUp bool, wait time.Duration) {
 	b := &s.barrier
 	now := s.now()
 	if !sourceUp {
-		// The partitions don't count as stuck while the source is down. Otherwise offsets would no longer wait for them, and would overtake
-		// the backlog after the outage.
+		// A partition that is stuck for too long stops delaying group offsets. But an outage of the source must not count as being stuck.
+		// Otherwise, after the outage, group offsets would be copied before the records that were written ahead of them.
 		for _, st := range b.lagStates {
 			st.stuckSince = time.Time{}
 			st.failed = false
@@ -380,8 +396,9 @@ func (s *Sync) release(ctx context.Context, x syncPass, sourceUp bool, wait time
 		return
 	}
 
-	// The high watermarks are read again for old rounds too, because a high watermark can fall and a partition can become exempt. When a
-	// round is released, all older rounds are released with it.
+	// The high watermarks are read again even if no new offsets were queued. A high watermark can fall, and a stuck partition can stop
+	// delaying the offsets. The new target applies to the newest set of offsets (round). Releasing that round releases all older rounds
+	// too.
 	if last := b.rounds[len(b.rounds)-1]; sourceUp && now.Sub(last.endsReadAt) >= retryPause {
 		b.openRound(now)
 		backoff.Sleep(ctx, markerWait)
@@ -405,8 +422,9 @@ func (s *Sync) release(ctx context.Context, x syncPass, sourceUp bool, wait time
 	}
 }
 
-// releaseReadyRounds releases each batch of waiting offsets (round) whose partitions have all reached the required high watermarks. It
-// returns the highest CopyState among the partitions that the newest round still waits for.
+// releaseReadyRounds allows queued group offsets to be copied. The offsets are queued in sets (rounds), and a round is ready when all
+// partitions are mirrored up to the high watermarks that were read for it. The result is the worst state among the partitions that the
+// newest round still waits for.
 func (s *Sync) releaseReadyRounds(progress map[partkey.Key]CopyProgress, x syncPass) (worst CopyState) {
 	passed, jumps := 0, 0
 	for i, r := range s.barrier.rounds {
@@ -421,15 +439,16 @@ func (s *Sync) releaseReadyRounds(progress map[partkey.Key]CopyProgress, x syncP
 		}
 	}
 	for i, r := range s.barrier.rounds {
-		// A round also holds the source's new log start offsets. The copy's log start advances only when such an offset is released.
+		// A round also holds the source's new log start offsets. Like the group offsets, they are applied to the copy only when the round's
+		// wait is over.
 		s.releaseStarts(r, func(p *Partition, start int64) (passes bool) {
 			if i < passed {
 				return true // The whole round is released.
 			}
-			// If a new log start lies above all that is mirrored, the partition's mirroring halts until that log start is released. A round
-			// that waits only for such halted partitions would wait for ever. jumps counts the rounds up to the newest such round. Their
-			// log starts that halt a partition are released before their group offsets. A failed-over partition mirrors nothing more, so
-			// its log start need not be released early.
+			// If the source's new log start lies beyond the end of the copy, the partition's mirroring halts until that log start is
+			// applied. A round that waits only for halted partitions would be deadlocked, because the round itself holds their log starts
+			// back. So in that round and all older rounds (i < jumps), such log starts are applied early, while the group offsets go on
+			// waiting. This is needless for a failed-over partition, which mirrors nothing more.
 			jumpsAhead := i < jumps && overtakes(p, start)
 			return jumpsAhead && !p.lastSyncDone
 		})
@@ -438,11 +457,11 @@ func (s *Sync) releaseReadyRounds(progress map[partkey.Key]CopyProgress, x syncP
 	return worst
 }
 
-// releaseRounds releases the n oldest batches of waiting offsets (rounds), so that the offsets can be committed on the destination.
+// releaseRounds removes the n oldest sets of group offsets (rounds) from the queue, so that the offsets can be committed on the
+// destination.
 //
-// A sync cycle reads the ends of the copies first, and only then reads the commits and waits for their records. So a released offset can
-// lie beyond the known end of the copy. Such an offset is lowered to that end, and only the next cycle writes its full value. The oldest
-// round with such an offset is remembered for [Sync.updateSafeTime].
+// A sync cycle reads the end of each copy only at its start, so a released offset can lie beyond the known end. That end is then committed
+// instead, and the next cycle commits the real offset. The oldest round with such an offset is remembered for [Sync.updateSafeTime].
 func (s *Sync) releaseRounds(n int, x syncPass) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

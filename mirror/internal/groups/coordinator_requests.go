@@ -325,7 +325,8 @@ type partitionCommit struct {
 	meta *string
 }
 
-// commit commits offsets in a member's name. It returns one error or nil for each offset.
+// commit commits a group's offsets, using the member id and the group generation in the parameter as. It returns one error or nil for each
+// offset.
 func (c *groupClient) commit(ctx context.Context, group string, as seats.Name, list []partitionCommit) []error {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = group

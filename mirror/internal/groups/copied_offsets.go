@@ -19,14 +19,16 @@ import (
 // copiesRate limits the bytes per second that are written to the ledger to list which group offsets Lockstep has copied.
 const copiesRate = 100 << 10
 
-// sourceLedgerTries is how often Lockstep tries to read the list of copied offsets from the source's ledger. If all tries fail, the
-// destination's offsets are treated as if clients had committed them.
+// sourceLedgerTries is how many times Lockstep tries to read the source's ledger after a failback. That ledger lists the group offsets that
+// Lockstep had copied in the opposite direction. If all tries fail, the destination's offsets count as clients' own commits, which Lockstep
+// neither lowers nor deletes.
 const sourceLedgerTries = 3
 
 // loadCopiesPause is the time before a failed loadCopies is tried again.
 const loadCopiesPause = 5 * time.Second
 
-// setCopy sets whether the destination's offset counts as Lockstep's copy, which follows every change on the source.
+// setCopy sets whether the group's offset on the destination counts as copied by Lockstep, as opposed to committed by a client. Only a
+// copied offset is lowered or deleted when that happens on the source.
 func (e *offsetEntry) setCopy(isCopy bool) {
 	if e.isCopy != isCopy {
 		e.part.copiesUnsaved = true
@@ -36,8 +38,9 @@ func (e *offsetEntry) setCopy(isCopy bool) {
 	e.clientCommitted = e.clientCommitted && !isCopy
 }
 
-// loadCopies reads from the ledger which offsets Lockstep has copied, for the partitions that are new to this process. It adds the groups
-// of those offsets to the read schedule, because the source may no longer list the groups.
+// loadCopies reads from the ledger which group offsets Lockstep has copied, for the partitions that are new to this process. It also
+// schedules a read of those groups from the source. A group that was deleted there is missing from ListGroups, so its deletion would
+// otherwise go unnoticed.
 func (s *Sync) loadCopies(ctx context.Context, x syncPass, limit time.Duration) {
 	s.loadCopiesDue = time.Time{}
 	var sourceNotes ledger.Notes
@@ -51,8 +54,8 @@ func (s *Sync) loadCopies(ctx context.Context, x syncPass, limit time.Duration) 
 
 		own := groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
 		all := []*groupreport.Copies{own}
-		// Before a failback, offsets were copied in the opposite direction, and the source's ledger lists them. Their originals on the
-		// destination now count as Lockstep's copies.
+		// The partition may have been failed back. In that case, the source's ledger lists the groups whose offsets Lockstep had copied in
+		// the opposite direction. Lockstep may overwrite those groups' offsets on the destination too, so both lists are loaded.
 		if (own == nil || own.Failover != nil) && s.o.SourceNotes != nil {
 			if !sourceRead {
 				reqCtx, cancel := context.WithTimeout(ctx, limit)
@@ -86,15 +89,15 @@ func (s *Sync) loadCopies(ctx context.Context, x syncPass, limit time.Duration) 
 	switch {
 	case len(noted) == 0:
 	case s.listDestination(ctx) == nil && s.dstGroups.whole:
-		// The notes hold only hashes of the groups' names. So finding all listed groups needs a ListGroups response from every broker.
+		// The ledger stores only hashes of the groups' names. Finding the name for each hash needs a ListGroups response from every broker.
 		s.markCopies(noted)
 	default:
 		s.loadCopiesDue = s.now().Add(loadCopiesPause)
 	}
 }
 
-// markCopies marks the offsets that the given ledger notes list as Lockstep's copies. The notes hold only hashes, so markCopies finds the
-// groups' names in the destination's list of groups. s.plan.watched holds the groups that are known on the source.
+// markCopies marks group offsets as copied by Lockstep, according to the given lists from the ledger. The lists hold only hashes of the
+// groups' names, so markCopies looks for the names among the destination's groups.
 func (s *Sync) markCopies(noted map[*Partition][]*groupreport.Copies) {
 	names := map[groupreport.Hash]string{}
 	for name, l := range s.dstGroups.groups {
@@ -133,9 +136,10 @@ func (s *Sync) markCopies(noted map[*Partition][]*groupreport.Copies) {
 	s.plan.sweep = slices.Concat(slices.Sorted(maps.Keys(adopted)), s.plan.sweep)
 }
 
-// saveNewCopies stores in the ledger that Lockstep has copied some offsets, before those offsets are committed for the first time. In the
-// opposite order, a crash could leave a committed offset unlisted. The next instance to mirror the partition would treat that offset as a
-// client's, and keep it when the group is deleted on the source. A failover skips this step to save time.
+// saveNewCopies is called before Lockstep commits a group's offset on the destination for the first time. It adds the group to the ledger's
+// list of the groups whose offsets Lockstep copies. If the commit came first, a crash could leave the group out of that list. The next
+// instance would then take the offset for a client's commit, and keep it when the group is deleted on the source. A failover skips this
+// step to save time.
 func (s *Sync) saveNewCopies(ctx context.Context, jobs []commitJob) {
 	fresh := false
 	s.mu.Lock()
@@ -153,9 +157,9 @@ func (s *Sync) saveNewCopies(ctx context.Context, jobs []commitJob) {
 	}
 }
 
-// keptCopies returns the part of the ledger's list of a partition's copied offsets that the next version of the list must keep. It returns
-// nil if the next version can't be written yet. After a failover, the list keeps all entries, because a failback needs to know which
-// offsets the failover copied. The list then only gains the offsets that are written later.
+// keptCopies returns the entries that must stay when a partition's note in the ledger is rewritten. The note lists the groups whose offsets
+// Lockstep has copied. After a failover all entries stay, because a failback needs to know which offsets the failover copied. The result is
+// nil if the note can't be rewritten yet.
 func (s *Sync) keptCopies(p *Partition) map[groupreport.Hash]int64 {
 	if p.failedOver() {
 		p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
@@ -169,8 +173,9 @@ func (s *Sync) keptCopies(p *Partition) map[groupreport.Hash]int64 {
 	return map[groupreport.Hash]int64{}
 }
 
-// changedCopies returns, for each partition, the new list of copied offsets that must be written to the ledger now. failingOver holds the
-// partitions that are being failed over, and is nil at other times.
+// changedCopies returns the ledger notes that must be written now, by partition. Each note lists the groups whose offsets on the
+// destination were copied by Lockstep, as opposed to committed by clients. During a failover, failingOver holds its partitions. Otherwise
+// failingOver is nil.
 func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Copies {
 	groups := map[*Partition]map[groupreport.Hash]int64{}
 	for _, p := range s.activeParts() {
@@ -190,8 +195,8 @@ func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Co
 		for i := range g.entries {
 			e := &g.entries[i]
 			if _, kept := groups[e.part][h]; e.isCopy && groups[e.part] != nil && !kept {
-				// The source's offset was raised to the copy's log start. That counts as equal, because with either offset the group
-				// continues at the log start.
+				// If the source's offset lies below the copy's log start, Lockstep commits the log start instead. The two clusters' offsets
+				// then still count as equal, because with either offset the group continues at the log start.
 				raised := e.read.At < e.dst.At && e.dst.At <= e.part.bounds.Start
 				groups[e.part][h] = -1
 				if e.dst.At == e.read.At || raised {
@@ -205,8 +210,8 @@ func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Co
 	for p, of := range groups {
 		var failover *groupreport.FailoverID
 		if p.failedOver() || (failingOver[p] && p.report.Failover != nil) {
-			// The partition is STOPPED or about to be, so the note identifies that failover, for a later failback. In a switch,
-			// report.Failover is still nil for a fully copied partition that fails over only after the clients have moved.
+			// The partition is STOPPED or about to be. So the failover's id is stored with the list of groups, for a later failback. No id
+			// is stored yet if a switch will fail the partition over only after moving the clients; report.Failover is then still nil.
 			failover = groupreport.FailoverOf(p.bounds.Log)
 		}
 		c := groupreport.NewCopies(of, failover)
@@ -224,12 +229,12 @@ func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Co
 	return changed
 }
 
-// copiesNoteDue reports whether a change to a partition's list of copied offsets should be written to the ledger now. failingOver holds the
-// partitions that are being failed over, and is nil at other times.
+// copiesNoteDue reports whether it is time to write a partition's changed note to the ledger. The note lists the groups whose offsets
+// Lockstep has copied. During a failover, failingOver holds its partitions. Otherwise failingOver is nil.
 func (s *Sync) copiesNoteDue(p *Partition, failingOver partSet) bool {
 	switch {
 	case failingOver[p]:
-		return true // A failback may read the note right after the failover.
+		return true // A failback needs to know which group offsets were copied, and may follow right after the failover.
 	case failingOver != nil:
 		return false // The failover must not wait for other partitions' notes.
 	case p.failedOver():
@@ -239,8 +244,9 @@ func (s *Sync) copiesNoteDue(p *Partition, failingOver partSet) bool {
 	return isMirrored(p) && !s.now().Before(s.copiesDue)
 }
 
-// saveCopies writes the changed lists of copied offsets to the ledger. The lists of the partitions in failingOver are written without
-// delay, because a failback may read them right after the failover.
+// saveCopies updates the ledger's lists of the groups whose offsets Lockstep has copied, as opposed to clients having committed them. The
+// lists of the partitions in failingOver are written without delay. A failback may follow at once, and it reads the lists to learn which
+// offsets it may overwrite.
 func (s *Sync) saveCopies(ctx context.Context, failingOver partSet) {
 	var notes []*ledger.Note
 	saved := s.changedCopies(failingOver)

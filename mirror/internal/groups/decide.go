@@ -10,23 +10,25 @@ import (
 // not. It appears in the log, as a metric label, and in the output of `lockstep describe`.
 type Reason uint8
 
-// These are the values of Reason. All except Synced and BeforeBegin mean that nothing is committed on the destination.
+// These are the sync states of a group's offset. With Synced and BeforeBegin, Lockstep has written the offset to the destination. Each
+// other value says why Lockstep doesn't write it now.
 const (
-	Synced                 Reason = iota + 1
-	HasMembers                    // the group has members on the destination
-	ClientCommitted               // a client has committed a different offset on the destination, which is kept
-	Stopped                       // the partition is STOPPED or being failed over, so clients write to the destination
-	NotReady                      // the copy's end is not known now, because the partition is in LOG_ALIGNMENT or is recovering
-	EpochUnknown                  // the commit's leader epoch has not been mirrored yet
-	EndBehind                     // the known end of the copy lies below the committed offset, and the log was not truncated
-	NoSourceOffset                // the source has the offset -1, or has no offset any more
-	InvalidOffset                 // the source's offset or leader epoch is outside the valid range
-	SourceDenied                  // no right to describe the group or topic on the source
-	DestinationDenied             // no right to read or commit the group on the destination
-	SourceUnavailable             // the source's coordinator doesn't respond
-	DestinationUnavailable        // the destination's coordinator doesn't respond
-	Refused                       // the destination refuses the commit; the error says why
-	ShareUnsupported              // one of the clusters can't describe or alter share groups' offsets
+	Synced          Reason = iota + 1
+	HasMembers             // the group has members on the destination
+	ClientCommitted        // a client has committed a different offset on the destination, which is kept
+	Stopped                // the partition is STOPPED or being failed over, so clients write to the destination
+	NotReady               // the copy's end is not known now, because the partition is in LOG_ALIGNMENT or is recovering
+	EpochUnknown           // the commit's leader epoch has not been mirrored yet
+	// the group's offset on the destination lies above the known end of the copy; it is kept, because that end may be out of date
+	EndBehind
+	NoSourceOffset         // the source has the offset -1, or has no offset any more
+	InvalidOffset          // the source's offset or leader epoch is outside the valid range
+	SourceDenied           // no right to describe the group or topic on the source
+	DestinationDenied      // no right to read or commit the group on the destination
+	SourceUnavailable      // the source's coordinator doesn't respond
+	DestinationUnavailable // the destination's coordinator doesn't respond
+	Refused                // the destination refuses the commit; the error says why
+	ShareUnsupported       // one of the clusters can't describe or alter share groups' offsets
 	// the offset waits until the mirror has copied all records that the source had when the offset was read (R9)
 	OutputBehind
 	BeforeBegin // the source's offset lies before the copy's start, so the copy's start is committed instead
@@ -50,9 +52,11 @@ type Offset struct {
 
 var noOffset = Offset{-1, -1}
 
-// withEpochOnlyIf returns o, but without its leader epoch if the client's commit, own, has no epoch. The reason is that sarama repeats the
-// epoch that it has fetched in all its later commits (sarama/offset_manager.go). If Lockstep added an epoch, the next move to another
-// cluster would rewind the group to the end of that epoch.
+// withEpochOnlyIf returns o, and removes its leader epoch if the client's original commit has none. The parameter own is that original
+// commit.
+//
+// Lockstep must not add an epoch, because sarama fetches the committed epoch once and then sends it with every later commit
+// (sarama/offset_manager.go). At the next move to another cluster, such a commit would be lowered to the end of that old epoch.
 func (o Offset) withEpochOnlyIf(own Offset) Offset {
 	if own.Epoch < 0 {
 		o.Epoch = -1
@@ -71,12 +75,14 @@ type Bounds struct {
 	// such epoch.
 	Verified   int32
 	Final      bool // End was read again for the failover, and won't change
-	FailedOver bool // the partition is STOPPED, and clients have written any records above End
+	FailedOver bool // the partition is STOPPED; if there are records above End, clients wrote them
 	Rebuild    Rebuild
 	Refill     Refill
 
-	Omitted int64 // how many offsets below Start the source still has
-	// the source's new log start offset while it waits for other partitions to catch up (at the commit barrier), otherwise 0
+	// the number of offsets before Start that the source still has, but that were not copied, for example because of topics.begin_at
+	Omitted int64
+	// NextStart is the source's new log start offset, or 0 if the copy already has it. It is applied to the copy only when the other
+	// partitions have caught up with the source.
 	NextStart int64
 	TopicID   [16]byte // the id of the source's topic that was mirrored; zero if the topic has no id
 	Replaced  bool     // the source now has another topic of the same name, whose offsets don't apply to this copy
@@ -85,24 +91,25 @@ type Bounds struct {
 	WasFetching   bool // the mirror was fetching the partition until the failover began
 }
 
-// Refill is a range of offsets that a failback has truncated although both clusters had the records. The records are mirrored again at the
-// same offsets, so groups whose offsets lie inside the range are not rewound (R7).
+// Refill is a range of offsets that a failback has truncated and will mirror again. To remove a whole transaction, a failback may have to
+// truncate records that both clusters have (R7). Those records return at the same offsets, so a group whose offset lies inside the range is
+// not rewound.
 type Refill struct{ From, To int64 }
 
-// Rebuild describes the last time that the copy of a compacted partition was written anew (H15). The sync of group offsets needs it to
-// avoid mistaking that rewrite for a truncation. The offsets below At kept their records. Gen is the number (generation) of the log's
-// newest range of offsets at that time.
+// Rebuild describes the last time that Lockstep wrote the copy of a compacted partition anew (H15). The sync of group offsets needs it to
+// avoid mistaking that rewrite for a truncation. Only the offsets from At upwards count as truncated. Gen is the generation, a number that
+// identifies the newly written part of the log.
 type Rebuild struct {
 	Done bool
 	Gen  int16
 	At   int64
 }
 
-// failbackTruncation finds out whether a failback has truncated records that clients wrote to this cluster. It examines the newest
-// completed range of such records (a native span). It returns the offset of the truncation and the offset at which the range had ended
-// before, or -1 for both.
+// failbackTruncation finds out whether a failback has truncated records that clients wrote to this cluster. It examines the last period of
+// clients' writes that has ended (a native span). It returns the log's end offset after the truncation (at) and before the truncation
+// (upTo), or -1 for both.
 //
-// The log need not be read, because within such a range the broker's offsets and the clients' offsets differ by a constant.
+// No records have to be read. The span was truncated if it covers more of the broker's offsets than of the offsets that clients see.
 func failbackTruncation(l *epoch.Log) (at, upTo int64) {
 	for i := len(l.Spans) - 2; i >= 0; i-- {
 		s, next := &l.Spans[i], &l.Spans[i+1]
@@ -152,15 +159,16 @@ func (b *Bounds) validateEpoch(c Offset) (_ Offset, ok bool) {
 		return Offset{min(c.At, end), e}, true
 	}
 	if c.Epoch <= b.Verified {
-		// The source has no record of the commit's epoch below Position, and has confirmed Position in that epoch or a later one. So the
-		// commit's epoch ends at or above Position.
+		// The copy has no record of the commit's leader epoch. But the source has confirmed, in that epoch or a later one, that its log
+		// matches all that is mirrored. So the commit is valid at least up to Position, the first offset that is not mirrored.
 		at := min(c.At, b.Position)
 		return Offset{at, b.Log.Chain.At(at - 1)}, true
 	}
 	return c, false
 }
 
-// clamp moves a validated commit into the range between the copy's start and end.
+// clamp returns the commit with its offset limited to the range between the copy's start and end. The caller must already have checked the
+// commit's leader epoch, as validateEpoch does.
 func (b *Bounds) clamp(c Offset) Offset {
 	off := max(b.Start, min(b.End, c.At))
 	e := c.Epoch
@@ -171,7 +179,7 @@ func (b *Bounds) clamp(c Offset) Offset {
 }
 
 // aboveTruncation reports whether a commit on the destination refers to truncated records. Its group would then skip the records that
-// replace them. truncatedAt is the lowest truncation since the group was last compared, or -1.
+// replace them. truncatedAt is the lowest offset at which the copy was truncated since this commit was last checked, or -1.
 func (b *Bounds) aboveTruncation(c Offset, truncatedAt int64) bool {
 	if b.Final && c.At > b.End {
 		return true
@@ -180,7 +188,9 @@ func (b *Bounds) aboveTruncation(c Offset, truncatedAt int64) bool {
 		return truncatedAt >= 0 && c.At > truncatedAt
 	}
 	if truncatedAt >= 0 && c.At > truncatedAt && c.Epoch <= b.Log.Chain.At(truncatedAt-1) {
-		return true // The records after the truncation have a later epoch than the commit, even if none has been mirrored yet.
+		// The commit lies above the truncation, but its leader epoch is no newer than that of the last remaining record. The replacing
+		// records will have a later epoch, so the commit refers to truncated records.
+		return true
 	}
 	e, end := b.Log.EndOffsetFrom(c.Epoch, b.Start, b.Position)
 	if e < 0 {
@@ -188,8 +198,8 @@ func (b *Bounds) aboveTruncation(c Offset, truncatedAt int64) bool {
 		// epoch is at most MaxEpoch, its records were truncated. A higher epoch has yet to be mirrored.
 		return c.Epoch <= b.Log.MaxEpoch
 	}
-	// A commit beyond the end of its leader epoch refers to truncated records. But in the newest epoch, such a commit may still be valid:
-	// either the known end is out of date, or only the next epoch will show where this epoch ends.
+	// A commit beyond the end of its leader epoch refers to truncated records. The newest epoch is an exception, because its real end is
+	// not known yet: more of its records may still be mirrored.
 	return c.At > end && c.Epoch != b.Log.Chain.Newest()
 }
 
@@ -204,15 +214,16 @@ type Decision struct {
 // OffsetFacts holds the extra inputs for deciding whether a group's offset is copied to the destination, besides the two clusters' offsets
 // and the log. Examples are who wrote the destination's offset, and whether the group has members there.
 type OffsetFacts struct {
-	SourceUnknown bool // the source's offset is not known, which is not the same as the source having no offset
+	SourceUnknown bool // it is not known yet whether the group has an offset on the source
 	Origin        Origin
 	Members       bool    // the group has members on the destination
 	AtFailover    *Offset // the offset that the destination had at the failover, or nil if that is unknown
 	Overrides
 }
 
-// Decide applies [rule] to the source's commit and the destination's commit. k may be nil. truncatedAt is the lowest truncation since the
-// group was last compared, or -1.
+// Decide decides whether a group's offset on the destination is kept, overwritten with the source's offset, lowered or deleted. src and dst
+// are the group's commits on the two clusters. truncatedAt is the lowest offset at which the copy was truncated since dst was last checked,
+// or -1. k may be nil.
 func Decide(src, dst Offset, k *OffsetFacts, b *Bounds, truncatedAt int64) Decision {
 	if k == nil {
 		k = &OffsetFacts{}
@@ -232,14 +243,16 @@ func Decide(src, dst Offset, k *OffsetFacts, b *Bounds, truncatedAt int64) Decis
 	}
 	committedAfterFailover := why == ClientCommitted && b.FailedOver
 	if why == Synced || committedAfterFailover {
-		// Nothing is committed, because the offsets match, or because a client has committed on the destination after the failover. To is
-		// still set to the source's offset, adjusted to the copy. So the caller can remember a matching offset as copied by Lockstep.
+		// Nothing is committed, because the two clusters' offsets match, or because a client has committed on the destination after the
+		// failover. The decision still carries the source's offset in its field To. If the offsets match, the caller remembers that offset
+		// as copied by Lockstep.
 		return Decision{To: to, Reason: why}
 	}
 	return Decision{Reason: why}
 }
 
-// classifySource classifies the source's commit for [rule], and returns the commit as adjusted to the copy.
+// classifySource says whether a group's commit on the source is unknown, missing, invalid or usable. For a usable commit, it also returns
+// the offset to commit on the destination. That offset is limited to the end of the commit's leader epoch, and to the copy's start and end.
 func (b *Bounds) classifySource(src Offset, k *OffsetFacts) (sourceCase, Offset) {
 	switch {
 	case src.At == -1 && k.SourceUnknown:
@@ -260,7 +273,8 @@ func (b *Bounds) classifySource(src Offset, k *OffsetFacts) (sourceCase, Offset)
 	return srcCommitted, to
 }
 
-// classifyDestination classifies the destination's commit, dst, for [rule]. to is the source's commit as adjusted to the copy.
+// classifyDestination says whether a group's commit on the destination is missing, behind, equal or ahead, or refers to truncated records.
+// It compares dst with the parameter to, which is the offset that Lockstep would commit for the source's commit src.
 func (b *Bounds) classifyDestination(src, to, dst Offset, truncatedAt int64) destinationCase {
 	switch {
 	case dst.At < 0:
@@ -279,9 +293,9 @@ func (b *Bounds) classifyDestination(src, to, dst Offset, truncatedAt int64) des
 	return dstAhead
 }
 
-// resumeOffset returns the offset at which the source's group would continue. That is normally the parameter to, which is the source's
-// commit as adjusted to the copy. But the adjustment may only have lowered the commit to the copy's known end, which may be out of date. In
-// that case, the original offset counts (M23).
+// resumeOffset returns the offset at which a group would continue according to its commit on the source, src. Normally that is the
+// parameter to, which is src limited to the copy's start and end. But until a failover, the copy's known end can be out of date. So if src
+// was lowered to that end, resumeOffset returns the original offset (M23).
 func (b *Bounds) resumeOffset(src, to Offset) int64 {
 	if to.At >= b.End && !b.Final {
 		return max(src.At, to.At)

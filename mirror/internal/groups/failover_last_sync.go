@@ -18,12 +18,15 @@ import (
 // lastSyncRequest is a request to copy the group offsets of some partitions one last time, before those partitions fail over. The result is
 // a report for each partition, which lists the offsets that are not in sync with the source.
 type lastSyncRequest struct {
-	bounds        map[partkey.Key]Bounds
-	idleTopics    map[string]bool   // topics that a switch has found idle and fully copied; they are synced while their mirroring still runs
-	switchDecided bool              // the partitions fail over after a switch has decided to move the clients
-	result        *SwitchSyncResult // nil unless the partitions will fail over later, after a switch has decided to move the clients
-	notes         []*ledger.Note    // the ledger notes that the caller must store, if switchDecided is set
-	done          chan error
+	bounds     map[partkey.Key]Bounds
+	idleTopics map[string]bool // topics that a switch has found idle and fully copied; they are synced while their mirroring still runs
+	// a switch has already synced the offsets and decided to move the clients, so only the ledger notes remain to be made
+	switchDecided bool
+	// result receives the outcome if a switch makes the request before it decides to move the clients. It is nil if a failover makes the
+	// request.
+	result *SwitchSyncResult
+	notes  []*ledger.Note // the ledger notes that the caller must store, if switchDecided is set
+	done   chan error
 }
 
 const (
@@ -39,11 +42,12 @@ const (
 	gatherWait = 100 * time.Millisecond
 )
 
-// LastSync syncs the group offsets of a partition that is about to become STOPPED with the given bounds. It returns when the partition's
-// report is stored in the ledger, or after a timeout.
+// LastSync copies a partition's group offsets one last time, before the partition becomes STOPPED. b holds the final start and end of the
+// partition's copy. LastSync stores notes in the ledger that say which offsets were copied and which were not. It returns when the notes
+// are stored, or after a timeout.
 //
-// If b.SwitchDecided is set, clients are waiting for the failover. LastSync then returns the ledger notes instead of storing them, and the
-// caller must store them together with the failover.
+// If b.SwitchDecided is set, clients are waiting for the failover. LastSync then returns the notes instead of storing them, and the caller
+// must store them together with the failover.
 func (s *Sync) LastSync(ctx context.Context, k partkey.Key, b Bounds) ([]*ledger.Note, error) {
 	x := &lastSyncRequest{bounds: map[partkey.Key]Bounds{k: b}, switchDecided: b.SwitchDecided}
 	if err := s.awaitLastSync(ctx, x); err != nil {
@@ -76,7 +80,8 @@ func (s *Sync) awaitLastSync(ctx context.Context, x *lastSyncRequest) error {
 	}
 }
 
-// takeWaiting removes and returns the waiting requests whose field switchDecided has the given value. The caller must hold mu.
+// takeWaiting removes and returns queued requests for a last sync of group offsets. If switchDecided is set, it takes the requests that
+// were made after a switch decided to move the clients. Otherwise it takes all other requests. The caller must hold mu.
 func (s *Sync) takeWaiting(switchDecided bool) (taken []*lastSyncRequest) {
 	s.waiting = slices.DeleteFunc(s.waiting, func(x *lastSyncRequest) bool {
 		if x.switchDecided == switchDecided {
@@ -121,15 +126,16 @@ func (s *Sync) runLastSyncs(ctx context.Context) {
 		for k, b := range x.bounds {
 			p := s.part(k)
 			if p.lastSyncDone {
-				// The partition was failed over before, and no sync cycle has processed it since the failback. The failback may have
-				// changed the ledger's list of copied offsets, so that list must be loaded again.
+				// The partition was failed over and then failed back, and no sync cycle has processed it since. The ledger lists the groups
+				// whose offsets Lockstep has copied. The failback may have changed that list, so it must be loaded again.
 				p.copiesLoaded = false
 			}
 			if p.bounds.FailedOver {
 				resumed[p] = true
 			}
 			p.Update(b, 0, s.cycles)
-			// The source's log start offset is queued again, because the older batch in which it waits may not be released in time.
+			// The source's new log start offset may still be waiting to be applied to the copy, and that wait may not end before the
+			// failover. Clearing blockedStart makes this sync handle the log start anew.
 			p.blockedStart = 0
 			p.reason = Stopped
 			p.lastSyncDone = true
@@ -161,7 +167,8 @@ func (s *Sync) runLastSyncs(ctx context.Context) {
 
 	for _, x := range all {
 		if !allRead || !last.fenced {
-			// An idle topic counts as in sync only if the source has responded for all groups while the switch was FENCED.
+			// A switch can skip the usual last sync for topics that are idle and fully copied. That is safe only if the source has
+			// responded for all groups while the switch was FENCED.
 			x.idleTopics = nil
 		}
 		if x.result != nil {
@@ -200,14 +207,15 @@ func (ps partSet) markFailedOver() {
 
 func (ps partSet) has(p *Partition) bool { return ps[p] }
 
-// syncNow reads all groups from the source, commits their newest offsets on the destination, and updates the partitions' reports. If the
-// source doesn't respond, it uses the offsets that were read earlier. It reports whether the source has responded for all groups.
+// syncNow reads all groups from the source, and commits their newest offsets on the destination. If the source doesn't respond, it uses the
+// offsets that were read earlier. The offsets that remain out of sync are listed in each partition's report. The result says whether the
+// source has responded for all groups.
 //
-// An offset is held back until the records that its group may have produced are mirrored (the commit barrier).
+// An offset is committed only after the output that the group's application may have written is mirrored.
 func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOver bool) bool {
 	x.scope = func(p *Partition) bool {
-		// The partitions of a switch's idle topics are missing from parts, because they are still mirrored. They are synced all the same,
-		// because the switch moves their groups too.
+		// A switch doesn't fail its idle, fully copied topics over before it moves the clients, so their partitions are not in the set
+		// parts. Their group offsets must be synced all the same, because the groups move too.
 		return parts[p] || (x.idleTopics[p.Topic] && isMirrored(p))
 	}
 
@@ -219,7 +227,8 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOv
 		beside.Go(func() { starts = s.readAdvancedStarts(reqCtx, parts) })
 	}
 	var dstGroups listResult
-	if x.fenced { // The list stays valid, because no client joins a group on the destination before the switch's decision.
+	if x.fenced {
+		// The destination's groups can be listed early, because no client joins a group there until the switch decides to move the clients.
 		// If this fails, applyAll lists the groups again.
 		beside.Go(func() { dstGroups, _ = s.listGroups(reqCtx, s.dst, requestTimeout, time.Time{}) })
 	}
@@ -264,8 +273,9 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOv
 	// The source responds, no operator has forced the offsets to be written without waiting, and the sync is not limited to some groups.
 	wholeSync := err == nil && !x.Force && len(x.only) == 0
 	if rounds > 0 && wholeSync && !s.barrier.rounds[rounds-1].endsReadAt.IsZero() {
-		// Some offsets still wait for the partitions to reach the source's high watermarks. They are queued in s.pendingRounds, and are
-		// written after the failover if the partitions get that far. endsReadAt is zero if the high watermarks have not been read yet.
+		// Some group offsets may not be copied yet, because other partitions of the mirror are still catching up with the source. The
+		// offsets are queued in s.pendingRounds, and are written after this failover if those partitions do catch up. The source's high
+		// watermarks are the target for that, so they must have been read (endsReadAt).
 		waiting = true
 		s.pendingRounds = append(s.pendingRounds, pendingRound{maps.Clone(parts), maps.Clone(s.barrier.rounds[rounds-1].required)})
 	}
@@ -275,7 +285,9 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOv
 		r.AllRead = allRead
 		r.Waiting = waiting && p.lastSyncDone
 		r.unsaved = true
-		followed := failingOver || !p.lastSyncDone // The regular syncs have read the source's commits for the partition until now.
+		// followed says whether the periodic sync cycles have been reading this partition's commits until now. They stop doing so at a
+		// failover.
+		followed := failingOver || !p.lastSyncDone
 		if allRead {
 			r.ReadUntil = s.now().UTC()
 		} else if followed && p.beganCycle <= s.plan.done {
@@ -290,8 +302,8 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOv
 	return allRead
 }
 
-// applyAll compares all groups that x covers with the destination, and commits the differences. During a failover, the groups that were in
-// sync come last and get little time, because producers are waiting.
+// applyAll compares the selected groups' offsets on the two clusters, and commits the differences on the destination. x selects the groups.
+// During a failover, producers are waiting. So the groups that were in sync at their previous comparison come last, and get little time.
 func (s *Sync) applyAll(ctx context.Context, x syncPass, failingOver bool) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
@@ -322,8 +334,8 @@ func (s *Sync) applyAll(ctx context.Context, x syncPass, failingOver bool) {
 	s.apply(ctx, settled, x)
 }
 
-// readAll reads from the source every group that x covers, and reports whether the source responded for all of them. An error means that
-// the source doesn't respond at all.
+// readAll reads the offsets of the selected groups from the source. x selects the groups. It returns false if some groups could not be
+// read, and also an error if the source doesn't respond at all.
 func (s *Sync) readAll(ctx context.Context, x syncPass) (bool, error) {
 	limit := sourceTimeout
 	if s.contact.down || (s.o.SourceLost != nil && s.o.SourceLost()) {
@@ -360,8 +372,8 @@ func (s *Sync) readAll(ctx context.Context, x syncPass) (bool, error) {
 	return s.readGroups(ctx, picked, x, limit) && s.plan.whole, nil
 }
 
-// releaseAll allows the newest offsets that x covers to be committed at once. They no longer wait until the records that their groups may
-// have produced are mirrored.
+// releaseAll allows the newest offsets from the source to be committed at once, without waiting until the applications' output is mirrored.
+// x selects the groups and partitions.
 func (s *Sync) releaseAll(x syncPass) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

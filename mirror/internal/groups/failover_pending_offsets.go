@@ -12,15 +12,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// pendingRound is a set of failed-over partitions whose newest group offsets are not copied yet. It holds the source's high watermarks that
-// the mirror must reach before those offsets may be written. The high watermarks are never read again. So if the failover has left records
-// uncopied, the offsets are never written.
+// pendingRound is a set of failed-over partitions whose newest group offsets are not copied yet. It holds the source's high watermarks at
+// the failover, which the mirror must reach before those offsets may be written. If the mirror never reaches them, the offsets are
+// deliberately never written, because the applications' output may be missing.
 type pendingRound struct {
 	parts    partSet
 	required requiredEnds
 }
 
-// loadReport reads a STOPPED partition's report from the ledger, unless this process has the report already.
+// loadReport reads from the ledger which group offsets of a STOPPED partition the failover did not copy. It does nothing if this process
+// has that report already.
 func (s *Sync) loadReport(p *Partition) {
 	if p.report != nil && p.report.Failover != nil {
 		return
@@ -29,7 +30,8 @@ func (s *Sync) loadReport(p *Partition) {
 	if r := groupreport.Read(s.o.Notes, p.Topic, p.Partition); r.Describes(p.bounds.Log) {
 		p.report.Report = *r
 		p.report.unsaved = r.Waiting
-		// Only the instance that mirrored the partition before knew the high watermarks that the offsets waited for.
+		// The delayed offsets can no longer be written. They were waiting for the mirror to reach certain high watermarks, and only the
+		// previous owner of the partition knew those.
 		p.report.Waiting = false
 		s.restoreFromReport(p)
 	} else {
@@ -63,16 +65,17 @@ func (s *Sync) writePending(ctx context.Context) {
 		s.listBehind(parts)
 	}
 
-	// The list of copied offsets is saved before the report. As soon as the report is stored, a switch can continue. The instances that
-	// mirror into the other cluster then read the list only once.
+	// Two notes are saved: first which group offsets Lockstep has copied, and then the report on the offsets that are still missing. The
+	// order matters, because a switch can continue as soon as the report is stored. The mirror in the opposite direction then reads the
+	// first note once, and would miss a later update.
 	s.saveCopies(ctx, nil)
 	if err := s.saveReports(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("the report on groups is not stored yet", "err", err)
 	}
 }
 
-// releasePendingRounds releases the offsets of failed-over partitions once the records that they waited for are mirrored. writePending then
-// writes those offsets.
+// releasePendingRounds handles the group offsets that a failover could not copy, because the applications' output was not mirrored yet.
+// Once the mirror has caught up, it allows writePending to write those offsets.
 func (s *Sync) releasePendingRounds() {
 	if len(s.pendingRounds) == 0 {
 		return
@@ -80,11 +83,12 @@ func (s *Sync) releasePendingRounds() {
 	progress := s.copyProgress()
 	s.pendingRounds = slices.DeleteFunc(s.pendingRounds, func(l pendingRound) bool {
 		maps.DeleteFunc(l.parts, func(p *Partition, _ bool) bool { return p.dropped || p.report == nil || !p.report.Waiting })
-		// The wait can never end if a partition was failed over before it reached the required high watermark, or if that high watermark is
-		// unknown.
+		// The group offsets wait until each partition's copy reaches the source's high watermark in l.required. That can never happen if a
+		// partition was failed over before reaching it, or if the high watermark is unknown.
 		hopeless := l.required.dropReached(progress) == FailedOver || slices.Contains(slices.Collect(maps.Values(l.required)), unknownEnd)
 		if len(l.required) > 0 && !hopeless {
-			return len(l.parts) == 0 // The round goes on waiting, unless no partition is left in it.
+			// The offsets go on waiting. The entry is dropped only if all of its partitions have been removed from it.
+			return len(l.parts) == 0
 		}
 
 		for p := range l.parts {
@@ -108,7 +112,7 @@ func (s *Sync) handleSyncRequests(ctx context.Context) {
 	declined := map[*Partition]int64{}
 	defer s.decline(ctx, declined)
 	for topic, ps := range s.topics {
-		// An unreadable request is ignored, because the command itself reports when no instance handles its request.
+		// An unreadable request is ignored. `lockstep groups sync` will tell the operator that no instance has handled the request.
 		req, _ := groupreport.RequestNote.Shared(s.o.Notes, topic)
 		if req == nil || s.now().After(req.Until) {
 			continue
@@ -122,7 +126,8 @@ func (s *Sync) handleSyncRequests(ctx context.Context) {
 				continue
 			}
 			if !p.failedOver() && !isMirrored(p) {
-				// The partition can't be synced now. After a while the request is declined, unless that would replace a failover's report.
+				// The partition can't be synced now, so after a while the request is declined. Declining overwrites the partition's report
+				// in the ledger. So it is skipped if the partition has the report of a failover.
 				if s.now().Unix()-p.since >= declineAfter && (!p.lastSyncDone || p.report == nil) {
 					declined[p] = req.Seq
 				}
@@ -145,7 +150,7 @@ func (s *Sync) handleSyncRequests(ctx context.Context) {
 				p.report = &report{complete: true}
 			}
 		}
-		s.contact.down = false // the operator may know that the source is back
+		s.contact.down = false // The source is tried again with the full timeout, because the operator may know that it is back.
 		s.syncNow(ctx, parts[seq], syncPass{only: req.Groups, Overrides: Overrides{req.Force, req.Rewind}}, false)
 		if ctx.Err() != nil {
 			return
@@ -177,9 +182,11 @@ func (s *Sync) findMirroredBack(ctx context.Context, x syncPass) error {
 	return nil
 }
 
-// dropTruncatedEnds removes from ends the source's high watermarks that a failback may have lowered. A failback truncates the source's
-// records that the failover did not copy. With the lowered high watermarks, it would wrongly seem that everything the groups have produced
-// is mirrored. Call dropTruncatedEnds after reading the ends, or a truncation could happen unnoticed in between.
+// dropTruncatedEnds removes from ends the source's high watermarks that a failback may have lowered. Group offsets are copied once the copy
+// reaches these high watermarks, which normally shows that the applications' output is mirrored. But a failback truncates the source's
+// uncopied records. The copy would then reach the lowered high watermark although output is missing.
+//
+// Call dropTruncatedEnds after reading the ends, or a truncation could happen unnoticed in between.
 func (s *Sync) dropTruncatedEnds(ctx context.Context, ends map[partkey.Key]sourceEnd, x syncPass) {
 	if s.o.FailedBack == nil || x.fenced {
 		return
@@ -197,8 +204,8 @@ func (s *Sync) dropTruncatedEnds(ctx context.Context, ends map[partkey.Key]sourc
 // declined for that partition.
 const declineAfter = 5
 
-// decline stores a report with a warning for each partition that can't be synced now, so that the operator's command doesn't wait for that
-// partition.
+// decline responds to a `lockstep groups sync` request for the partitions whose group offsets can't be synced now. It stores a warning in
+// the ledger as each partition's result, so that the command stops waiting for the partition.
 func (s *Sync) decline(ctx context.Context, requests map[*Partition]int64) {
 	var notes []*ledger.Note
 	for p, seq := range requests {

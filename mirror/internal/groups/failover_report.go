@@ -17,21 +17,22 @@ import (
 type report struct {
 	groupreport.Report
 	unsaved bool
-	// complete reports whether this process carried out the failover. Only then does the process know the offsets that did not fit into the
-	// ledger note.
+	// complete is true if this process carried out the failover. Only then does the process know all unsynced offsets, because the list in
+	// the ledger may have been shortened to fit.
 	complete bool
 }
 
-// These constants limit the lists of unsynced offsets in the ledger. The partitions of one sync share reportsBytes equally. But each
-// partition gets at least minListBytes and at most maxListBytes.
+// These constants limit the size of the ledger's lists of group offsets that were not copied. Partitions that are handled together share
+// reportsBytes equally. But each partition's list gets at least minListBytes and at most maxListBytes.
 const (
 	reportsBytes = 16 << 20
 	minListBytes = 16 << 10
 	maxListBytes = ledger.MaxNoteBytes / 2
 )
 
-// summarize stores the groups' names and the warnings in the report of one partition of each topic. It includes the groups that have an
-// offset in a partition which scope selects. scope must select only topics that occur in parts.
+// summarize adds information about whole topics to the partitions' reports on group offsets. For each topic, one partition in parts gets
+// the names of the topic's groups, and the warnings about groups that are not fully synced. A group is included if it has an offset in a
+// partition for which scope returns true. scope must select only topics that occur in parts.
 func (s *Sync) summarize(parts partSet, scope func(*Partition) bool) {
 	names := map[string]groupreport.Set{}
 	first := map[string]*Partition{}
@@ -115,8 +116,8 @@ func (s *Sync) reportRow(g *groupState, e *offsetEntry) (groupreport.UnsyncedOff
 	reason := d.Reason
 	switch {
 	case d.Commit && d.To.At != e.dst.At, e.dstReadFailed && (d.Commit || reason == Synced):
-		// The destination lacks the offset, or could not be read and may lack it. A deletion is never left pending, because nothing is
-		// deleted after a failover.
+		// The destination lacks the offset, or could not be read and may lack it. So the offset is marked to be written later. A negative
+		// target would mean deleting the offset. It is not marked, because nothing is deleted after a failover.
 		row.Pending = d.To.At >= 0
 		row.Error = g.err
 		row.Source = groupreport.Commit{Offset: d.To.At, Epoch: d.To.Epoch, Metadata: e.text}
@@ -137,7 +138,8 @@ func (s *Sync) reportRow(g *groupState, e *offsetEntry) (groupreport.UnsyncedOff
 		}
 	}
 
-	// The newest offset that may be copied is in sync. But the group may still be behind the source for another reason.
+	// Nothing is left to write now. But the group may still be behind the source: a newer commit may be waiting, the source may not have
+	// been readable, or the copy may lack the group's next records.
 	if reason == Synced || reason == NoSourceOffset {
 		switch {
 		case row.Blocked != nil:
@@ -183,23 +185,25 @@ func (s *Sync) restoreFromReport(p *Partition) {
 		e.compared = row.Destination != groupreport.Unknown
 		e.skips = row.Skips
 
-		// With wasSynced set, the source's offset may replace the destination's, unless a client changes the destination's offset first. So
-		// wasSynced is set only if the destination's offset is known, and Lockstep may have copied it. A client must have committed the
-		// offset if it lies above the source's newest offset, and no offset from the source is ready to be written.
+		// If wasSynced is set, Lockstep may overwrite the destination's offset as long as no client changes it. So it is set only if that
+		// offset is known and could have come from Lockstep. The offset can't have come from Lockstep if nothing from the source was ready
+		// to be copied, and the offset is above the group's newest commit on the source.
 		mayBeCopy := row.Pending || e.src.At >= 0 || e.dst.At <= e.read.At
 		e.wasSynced = e.compared && mayBeCopy
 		e.last.dst = e.dst
 		e.pending = row.Pending
 		switch e.reason {
 		case ClientCommitted:
-			e.last.dst.At = groupreport.Unknown // No offset equals Unknown, so the destination's offset never counts as unchanged.
+			// A client has committed the destination's offset, so Lockstep must not overwrite it. Unknown differs from every real offset,
+			// so the offset always counts as changed by a client.
+			e.last.dst.At = groupreport.Unknown
 		case SourceDenied, ShareUnsupported, SourceUnavailable:
 			e.unreadReason = e.reason
 		}
 	}
 }
 
-// saveReports writes the reports that have changed to the ledger.
+// saveReports stores the partitions' changed reports in the ledger. A report lists the group offsets that were not copied.
 func (s *Sync) saveReports(ctx context.Context) error {
 	var notes []*ledger.Note
 	var saved []*report

@@ -10,9 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// This file keeps idle partitions cheap. A sync cycle updates only the partitions that have changed, and then processes only the active
-// partitions, which have work to do. But Sync.Run and Sync.publishProgress sometimes need the copy progress of all partitions, which is one
-// large map. Each of these loops skips building that map while nothing relevant has changed, for at most [active.ScanInterval].
+// This file keeps idle partitions cheap. Sync.Run and Sync.publishProgress are two loops that repeat several times a second. Each iteration
+// of Sync.Run updates only the partitions that have changed, and then processes only the active partitions, which have work to do.
+//
+// But both loops sometimes need the copy progress of all partitions, which is one large map. They skip building that map while nothing
+// relevant has changed, for at most [active.ScanInterval].
 
 // hasWork is the only reason for which this package marks a partition as active.
 const hasWork active.Reason = 1
@@ -24,16 +26,16 @@ func (p *Partition) markActive() {
 	}
 }
 
-// needsWork reports whether every sync cycle must still process a partition. The partition's report is the ledger note that lists the
-// offsets which a failover or an operator's sync has not copied.
+// needsWork reports whether a partition still has work for each iteration of the loop that copies group offsets. Examples are a ledger note
+// that must be stored, and group offsets that a failover has left to be written.
 func (s *Sync) needsWork(p *Partition) bool {
 	r := p.report
 	switch {
 	case p.copiesUnsaved:
 		return true // The ledger's list of the groups whose offsets Lockstep has copied may have to be written.
 	case isMirrored(p) && (p.beganCycle > s.plan.done || p.bounds.NextStart+p.blockedStart > 0):
-		// Either some groups have not been read since the partition's mirroring began, or the source has a new log start. A new log start
-		// is applied to the copy only after the records that were written before it are mirrored.
+		// Either some groups have not been read since the partition's mirroring began, or the source has a new log start offset. This
+		// package applies a new log start to the copy, because it must wait for the mirror to catch up just as group offsets do.
 		return true
 	case p.bounds.Omitted > 0 && !p.lastSyncDone:
 		return true // The copy begins above the source's log start. Status must warn of groups whose offsets lie in between.
@@ -44,11 +46,11 @@ func (s *Sync) needsWork(p *Partition) bool {
 	return r != nil && (r.unsaved || slices.ContainsFunc(r.Behind, func(o groupreport.UnsyncedOffset) bool { return o.Pending }))
 }
 
-// activeParts returns the partitions for which [Sync.needsWork] may be true.
+// activeParts returns the partitions that are marked as having work to do, such as a ledger note to store or group offsets to write.
 func (s *Sync) activeParts() []*Partition { return s.active.Active(nil) }
 
-// deactivateIdle removes the partitions that need no more work from the active partitions. Now and then it also checks all inactive
-// partitions, to find any whose work was missed.
+// deactivateIdle unmarks the active partitions for which [Sync.needsWork] has become false. Now and then it also checks all unmarked
+// partitions, in case a call of markActive was missed.
 func (s *Sync) deactivateIdle() {
 	for _, p := range s.activeParts() {
 		p.activeSlot.SetReason(hasWork, s.needsWork(p))
@@ -75,8 +77,8 @@ type LedgerVersion struct {
 	Owned   [ledger.Partitions]bool
 }
 
-// skipPeriod is a period in which a loop may skip recomputing how far all partitions are mirrored. The period ends at a deadline, or
-// earlier if the ledger changes or, optionally, a partition's copy advances. The zero value has already ended.
+// skipPeriod is a period in which Lockstep need not recompute how far all partitions are mirrored. The period ends at a deadline, or when
+// the ledger changes. Unless ignoreMoves is set, it also ends when a partition's copy advances. The zero value has already ended.
 type skipPeriod struct {
 	version     LedgerVersion
 	moves       uint64
@@ -84,8 +86,9 @@ type skipPeriod struct {
 	until       time.Time
 }
 
-// newSkipPeriod starts a period in which the partitions' progress need not be read again. Call it before reading the progress, so that no
-// change in between is missed.
+// newSkipPeriod starts a period in which the caller need not recompute how far the partitions are mirrored. The period lasts until a
+// deadline, or until something relevant changes. Call newSkipPeriod before computing the progress, so that a change during the computation
+// ends the period.
 func (s *Sync) newSkipPeriod(partitions int) skipPeriod {
 	if s.o.Versions == nil {
 		return skipPeriod{}
@@ -95,7 +98,8 @@ func (s *Sync) newSkipPeriod(partitions int) skipPeriod {
 	return skipPeriod{version: version, moves: moves, until: s.now().Add(active.ScanInterval(partitions))}
 }
 
-// canSkip reports whether a period in which the partitions' progress need not be read again still lasts.
+// canSkip reports whether the caller can skip recomputing how far the partitions are mirrored. That is the case if the period's deadline
+// has not passed, nothing relevant has changed, and no switch is FENCED.
 func (s *Sync) canSkip(period skipPeriod) bool {
 	if s.o.Versions == nil || !s.now().Before(period.until) || s.fenced() {
 		return false
@@ -104,9 +108,12 @@ func (s *Sync) canSkip(period skipPeriod) bool {
 	return version == period.version && (period.ignoreMoves || moves == period.moves)
 }
 
-// observe updates which partitions the group offsets must wait for, from the partitions' states. It is called while no offset is waiting,
-// and acts at most once per retryPause. If the source's high watermarks could change the outcome, observe returns how far each partition is
-// mirrored. Otherwise it returns nil.
+// observe updates which partitions may delay the copying of group offsets. Offsets normally wait until every partition has caught up with
+// the source, but some partitions are exempt, such as stuck ones. observe is called while no offset is waiting, and acts at most once per
+// retryPause.
+//
+// If the exemptions also depend on the source's high watermarks, observe returns how far each partition is mirrored, and the caller reads
+// the high watermarks. Otherwise it returns nil.
 func (s *Sync) observe() map[partkey.Key]CopyProgress {
 	b := &s.barrier
 	now := s.now()
@@ -114,8 +121,8 @@ func (s *Sync) observe() map[partkey.Key]CopyProgress {
 		return nil
 	}
 	if s.canSkip(b.skip) && (!b.needsEnds || !s.hasGroups.Load()) {
-		// No partition's state has changed since the last call, so the partitions need not be examined. The source's high watermarks are
-		// not needed either. They could not change which partitions the offsets wait for, or the source has no selected group.
+		// There is nothing to do. No partition's state has changed since the last call, and the source's high watermarks are not needed
+		// now. They are needed only if there are groups to sync, and a partition is stalled or catching up.
 		return nil
 	}
 

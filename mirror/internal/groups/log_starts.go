@@ -9,11 +9,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// An application that deletes its input, as Kafka Streams does, has produced its output first. So a new log start offset on the source
-// means the same as a commit. Lockstep holds a commit back until the group's output is mirrored (the commit barrier). If the copy applied
-// the new log start at once, the group's offset would be raised to it too early. A new log start therefore waits together with the commits.
+// This file delays the source's new log start offsets. Kafka Streams and similar applications delete their input once they have written
+// their output. Suppose that the copy's log start advanced before that output was mirrored. After a failover, the application would lack
+// the output, and could not read the input again. So a new log start waits like a group's commit, until all partitions have caught up with
+// the source.
 
-// blockStarts makes the source's new log start offsets wait together with the newest group offsets, until all partitions have caught up.
+// blockStarts queues the source's new log start offsets together with the newest group offsets. Both are applied on the destination only
+// when all partitions have caught up with the source.
 func (s *Sync) blockStarts(x syncPass) {
 	for _, p := range s.activeParts() {
 		if !x.scope(p) || p.bounds.NextStart == p.blockedStart {
@@ -28,8 +30,8 @@ func (s *Sync) blockStarts(x syncPass) {
 	}
 }
 
-// releaseStarts advances the copies' log starts to the source's log start offsets that wait in r. It handles only the partitions for which
-// selects returns true. The caller must not hold mu.
+// releaseStarts applies delayed log start offsets from the source to the copies. r is the set of offsets in which they have waited for the
+// mirror to catch up. Only the partitions for which selects returns true are handled. The caller must not hold mu.
 func (s *Sync) releaseStarts(r *barrierRound, selects func(p *Partition, start int64) bool) {
 	for p, start := range r.starts {
 		if !selects(p, start) {
@@ -37,7 +39,7 @@ func (s *Sync) releaseStarts(r *barrierRound, selects func(p *Partition, start i
 		}
 		delete(r.starts, p)
 		start = min(start, p.blockedStart)
-		if start == 0 || p.dropped { // The source's log start has fallen, or no longer applies to this partition.
+		if start == 0 || p.dropped { // The queued log start has been withdrawn, or the partition has moved to another instance.
 			continue
 		}
 		s.o.AdvanceStart(p.Key, start)
@@ -47,16 +49,18 @@ func (s *Sync) releaseStarts(r *barrierRound, selects func(p *Partition, start i
 	}
 }
 
-// releaseUnreadStarts applies a waiting log start offset to the copy at once if no group has an offset in its partition. To be sure of
-// that, Lockstep must first have read all commits up to the time at which it learned of the log start.
+// releaseUnreadStarts applies the source's new log start offset to a copy at once if no group has an offset in that partition. Normally a
+// new log start waits until the whole mirror has caught up. To be sure that no group has an offset, Lockstep must first have read all
+// commits up to the time at which it learned of the log start.
 func (s *Sync) releaseUnreadStarts() {
 	var read partSet
 	for _, r := range s.barrier.rounds {
 		switch {
 		case r.uncheckedAt.IsZero():
-			continue // All log starts of this round have been checked.
+			continue // An earlier call has already examined all log starts in r.
 		case s.contact.readUntil.Before(r.uncheckedAt):
-			continue // The source's commits have been read only up to a time before the round's newest log start was added.
+			// A group may have committed just before the newest log start was added to r, and that commit may not have been read yet.
+			continue
 		case s.plan.done != s.plan.cycle:
 			continue // A read of all the source's groups is under way, and may find an offset.
 		case s.plan.mayMissCommits(), s.feed.gap.Load():
@@ -79,12 +83,13 @@ func (s *Sync) releaseUnreadStarts() {
 	}
 }
 
-// overtakes reports whether the source's new log start offset lies above all that is mirrored. The partition's mirroring then halts until
-// that log start is applied to the copy.
+// overtakes reports whether the source's new log start offset lies beyond the next offset to mirror. The source has then deleted the
+// records that the mirror needs next. So the partition's mirroring halts until that log start is applied to the copy.
 func overtakes(p *Partition, start int64) bool { return start > p.bounds.Position }
 
-// readSourceStarts reads the source's log start offsets of the partitions that the parameter need lists. It does so only if the mirroring
-// of one of this instance's partitions is halted, because a new log start has not been applied yet.
+// readSourceStarts reads the source's log start offsets of the partitions in need. They show which partitions are halted: a partition can't
+// be mirrored further while the source's log start lies beyond the end of its copy. The request is sent only if one of this instance's own
+// partitions is halted in that way.
 func (s *Sync) readSourceStarts(ctx context.Context, need requiredEnds) {
 	s.barrier.sourceStarts = nil
 	for _, r := range s.barrier.rounds {
@@ -97,9 +102,10 @@ func (s *Sync) readSourceStarts(ctx context.Context, need requiredEnds) {
 	}
 }
 
-// onlyOvertaken reports whether all partitions in n are halted, in whichever instance. A partition is halted if the source's log start lies
-// above all that is mirrored. The new log start is applied only when the other partitions have caught up, so halted partitions would wait
-// for each other for ever. Paused partitions are ignored, because they must not halt the mirroring of other partitions.
+// onlyOvertaken detects a deadlock among the lagging partitions in n, whichever instance mirrors them. If the source's log start lies
+// beyond the end of a copy, the partition halts until that log start is applied. But a log start is applied only when all lagging
+// partitions have caught up. So onlyOvertaken returns true if all partitions in n are halted. Paused partitions are ignored, because they
+// must not halt the mirroring of other partitions.
 func (b *commitBarrier) onlyOvertaken(n requiredEnds, progress map[partkey.Key]CopyProgress) bool {
 	for k := range n {
 		if start, known := b.sourceStarts[k]; progress[k].State != Paused && (!known || progress[k].Copied >= start.offset) {

@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// Before a planned switch, Lockstep creates seats on the destination for each running group. Seats are not clients, so the group's offsets
-// are still copied from the source. They are committed in the name of one of the seats.
+// errSeating is the error for a commit that was refused while the group's only members on the destination are seats. Lockstep creates seats
+// for each running group before a planned switch. Seats are not clients, so Lockstep goes on copying the group's offsets, and commits with
+// a seat's member id.
 
 var errSeating = errors.New("a switch is building the group here")
 
@@ -49,8 +50,9 @@ func (s *Sync) commitMaybeAsSeat(ctx context.Context, group string, list []parti
 	return errs
 }
 
-// saveUnconfirmedCommits stores in the ledger that a commit in a seat's name got no response, and so may still be applied (W43). The switch
-// must learn of this in time. So call saveUnconfirmedCommits before completing any step that the switch waits for.
+// saveUnconfirmedCommits stores in the ledger that Lockstep committed offsets with a seat's member id, and got no response. The broker may
+// still apply such a commit later (W43). A switch must know this before it continues. So call saveUnconfirmedCommits before completing any
+// step that the switch waits for.
 func (s *Sync) saveUnconfirmedCommits(ctx context.Context) error {
 	s.mu.Lock()
 	s.unconfirmedAttempts = slices.DeleteFunc(s.unconfirmedAttempts, func(a seatnote.Attempt) bool {

@@ -37,21 +37,22 @@ type commitHint struct {
 	key   partkey.Key
 	at    int64
 	meta  uint64
-	reads int       // how many fetches of the group's offsets did not show this commit
-	after time.Time // all of the group's unread commits were made after this time
+	reads int // how many fetches of the group's offsets did not show this commit
+	// a time before all of the group's commits that Lockstep has yet to fetch; the group with the oldest time is fetched first
+	after time.Time
 }
 
 const (
-	// hintReads is how often at most a group's offsets are fetched after the offsets topic has shown a commit. One fetch may not be enough,
-	// because a commit can appear in the offsets topic a moment before OffsetFetch returns it.
+	// hintReads is the most OffsetFetch requests that Lockstep sends for one commit that it has seen in the source's offsets topic. One
+	// request may not be enough, because a commit can appear in the topic a moment before OffsetFetch returns it.
 	hintReads = 3
 	// maxHints limits the number of groups for which a commit from the offsets topic is remembered. The same limit applies separately to
 	// the commits of open transactions.
 	maxHints = 100_000
 	// feedPause is the pause between two polls of the offsets topic, so that one Fetch returns many commits.
 	feedPause = 50 * time.Millisecond
-	// feedWait is the maximum wait time of a Fetch for the offsets topic. When the client begins to read a partition from a broker, a Fetch
-	// without that partition may already be waiting. If the other partitions are idle, the new partition is then delayed by up to feedWait.
+	// feedWait is the maximum wait time in Lockstep's Fetch requests for the offsets topic. It also limits the delay before a newly added
+	// partition is read. That partition can join only the next Fetch to its broker, and the current Fetch may be waiting for records.
 	feedWait = 500 * time.Millisecond
 	// maxFeedLag is the backlog in the offsets topic, in records, above which reading all groups is quicker than catching up.
 	maxFeedLag = 1_000_000
@@ -102,8 +103,8 @@ func (s *Sync) joinFeed(next map[int32]int64) {
 }
 
 func (s *Sync) leaveFeed() {
-	// The consumer of the offsets topic may have lagged, and polling would take long to find the commits that it has not read. So all
-	// groups must be read.
+	// Lockstep's consumer of the offsets topic may have lagged, and so missed commits. Polling the groups one after another would take long
+	// to find those commits. So a read of all the source's groups is scheduled at once.
 	s.feed.gap.Store(true)
 	s.feed.running.Store(false)
 }
@@ -151,7 +152,8 @@ func (c *SharedClients) consume(ctx context.Context) error {
 			}
 		}
 		wait := requestTimeout
-		if len(joined) < len(c.syncs) { // Another wave may soon need the offsets topic too.
+		if len(joined) < len(c.syncs) {
+			// Some waves don't use this consumer yet. A short poll lets them join soon after they need it.
 			wait = retryPause
 		}
 		pctx, cancel := context.WithTimeout(ctx, wait)
@@ -182,9 +184,9 @@ func (c *SharedClients) consume(ctx context.Context) error {
 	return err
 }
 
-// openCommits holds the commits from the source's __consumer_offsets topic whose transaction is still open. When the transaction's marker
-// arrives, they cause the groups' offsets to be fetched. The outer key is the partition of the offsets topic and the producer id. The inner
-// key is the group.
+// openCommits holds the offset commits of open transactions, as seen in the source's __consumer_offsets topic. OffsetFetch doesn't return
+// such a commit yet. So Lockstep waits for the transaction's marker, and then fetches the group's offsets from the coordinator. The outer
+// key is the partition of the offsets topic and the producer id. The inner key is the group.
 type openCommits map[[2]int64]map[string]commitHint
 
 // addHints turns records of the source's offsets topic into hints, which say which groups' offsets to fetch.
@@ -201,8 +203,8 @@ func (s *Sync) addHints(records []*kgo.Record, open openCommits) {
 		waiting, seen := open[txn]
 		if r.Attrs.IsControl() {
 			if !seen {
-				// The transaction's commits were written before this consumer began, so their groups are unknown. OffsetFetch has not
-				// returned the commits yet, because the transaction was open. So all groups must be read.
+				// This marker ends a transaction whose commits came before the point at which Lockstep began to read the topic. Those
+				// commits become visible only now, and their groups are unknown. So all groups must be read.
 				s.feed.gap.Store(true)
 			}
 			for name, h := range waiting {
@@ -246,7 +248,8 @@ func (s *Sync) addHints(records []*kgo.Record, open openCommits) {
 	}
 }
 
-// addHint remembers that the offsets topic has shown a commit of a group, and replaces the group's previous hint. The caller must hold mu.
+// addHint remembers that a group's commit has appeared in the offsets topic, so that the group's offsets are fetched soon. Only the newest
+// such commit is kept for each group. The caller must hold mu.
 func (s *Sync) addHint(name string, h commitHint) {
 	h.after = s.feed.progress.through
 	if old, hinted := s.hints[name]; hinted {
@@ -275,7 +278,8 @@ func parseCommit(key, value []byte) (group string, h commitHint, ok bool) {
 	return k.Group, h, true
 }
 
-// hasReadCommit reports whether the commit in a hint has already been fetched from the coordinator. The caller must hold mu.
+// hasReadCommit reports whether OffsetFetch has already returned the commit h, which was seen in the source's offsets topic. The caller
+// must hold mu.
 func (s *Sync) hasReadCommit(name string, h commitHint) bool {
 	g := s.groups[name]
 	p := s.find(h.key.Topic, h.key.Partition)
@@ -286,8 +290,9 @@ func (s *Sync) hasReadCommit(name string, h commitHint) bool {
 	return e != nil && e.read.At == h.at && e.read.meta == h.meta
 }
 
-// checkHint is called after a group's offsets were fetched. It forgets the commit that the offsets topic has shown for the group (the hint)
-// if the fetch has returned that commit. It also forgets the commit after hintReads fetches. The caller must hold mu.
+// checkHint is called after a group's offsets were fetched, and decides whether to fetch them again. A commit that was seen in the offsets
+// topic (a hint) causes fetches until a response contains that commit. checkHint drops the hint once that has happened, or after hintReads
+// fetches. The caller must hold mu.
 func (s *Sync) checkHint(name string) {
 	h, ok := s.hints[name]
 	h.reads++

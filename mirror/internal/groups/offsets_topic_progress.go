@@ -19,8 +19,8 @@ type feedProgress struct {
 	through    time.Time       // all commits before this time have been read from the offsets topic
 }
 
-// advance returns the time up to which the offsets topic has been read. It first moves that time forward if the consumer has reached the
-// high watermarks in ends.
+// advance returns the time up to which Lockstep has read the source's __consumer_offsets topic. If the reading has reached the high
+// watermarks in p.ends, advance first moves that time forward to when they were requested.
 func (p *feedProgress) advance() time.Time {
 	for n, end := range p.ends {
 		if p.next[n] < end {
@@ -34,8 +34,9 @@ func (p *feedProgress) advance() time.Time {
 	return p.through
 }
 
-// readFeedEnds reads the offsets topic's high watermarks as the consumer's next target. It does so at most once after each check of the
-// source's cluster id, and only if the previous target has been reached.
+// readFeedEnds reads the high watermarks of the source's __consumer_offsets topic. When Lockstep has consumed the topic that far, it has
+// seen all commits up to the last time that the source was checked (contact.checkedAt). So readFeedEnds acts at most once for each such
+// check, and only if the previous high watermarks have been reached.
 func (s *Sync) readFeedEnds(ctx context.Context) {
 	p := &s.feed.progress
 	s.mu.Lock()
@@ -47,8 +48,8 @@ func (s *Sync) readFeedEnds(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
 	defer cancel()
-	// High watermarks that another wave has read are reused, if they were requested no earlier than the last check of the source's cluster
-	// id.
+	// The syncs of all waves share this response. It will count as covering all commits before contact.checkedAt, so a response that was
+	// requested earlier is not reused.
 	ends, _, err := s.src.feedEnds.Get(ctx, s.now, s.contact.checkedAt.Add(-time.Nanosecond), func() (map[int32]int64, error) {
 		listed, err := ask.Offsets(ctx, s.src.cl, logread.HighWatermark, grouprights.OffsetsTopic)
 		return byPartition(listed), err

@@ -12,9 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Another instance may mirror the partition to which a group produces. That instance stores its position in the ledger (a checkpoint) only
-// every five seconds. The position also omits the records that wait behind an open transaction. So instances that share a mirror publish in
-// the ledger how far they have copied beyond their checkpoints. An instance that mirrors all partitions publishes nothing.
+// A group's offsets are copied only after its application's output is mirrored, and another instance may mirror that output. So each
+// instance needs to know how far the others have copied. Their positions in the ledger (checkpoints) are not enough: they are stored only
+// every five seconds, and omit the records that wait behind an open transaction. So instances that share a mirror also publish in the
+// ledger how far they have copied beyond their checkpoints. An instance that mirrors all partitions publishes nothing.
 
 // progressNote holds how far an instance has copied beyond its checkpoints. A checkpoint is a partition's mirroring position, which is
 // stored in the ledger only every few seconds.
@@ -25,14 +26,16 @@ var progressNote = ledger.Declare[publishedProgress]("groups-reach", ledger.PerM
 // partition's entry becomes invalid when a truncation or a move to another instance raises StateEpoch.
 type publishedProgress map[string]map[int32][2]int64
 
-// progressNoteID returns the id of an instance's progress note. n is the lowest ledger partition that the instance owns. The instance id is
-// not used, because it may change with every restart, which would leave old notes behind.
+// progressNoteID returns the id of the ledger note in which an instance publishes how far it has mirrored. The id consists of the mirror's
+// name and n. The instances divide the partitions of the ledger topic among themselves, and n is the lowest that this instance has. The
+// instance id is not used, because it may change with every restart, which would leave old notes behind.
 func (s *Sync) progressNoteID(n int32) string { return s.o.Mirror + "/" + strconv.Itoa(int(n)) }
 
 // copyProgress returns how far each partition of the mirror is copied, including the progress that other instances have published.
 func (s *Sync) copyProgress() map[partkey.Key]CopyProgress { return s.withPeers(s.o.Progress()) }
 
-// withPeers raises the entries of a progress map to the values that other instances have published, and returns the map.
+// withPeers updates a map that says how far each partition is mirrored, and returns the map. For other instances' partitions, it adds the
+// newer positions that those instances have published in the ledger.
 func (s *Sync) withPeers(progress map[partkey.Key]CopyProgress) map[partkey.Key]CopyProgress {
 	for n := range int32(ledger.Partitions) {
 		peer, _ := progressNote.Shared(s.o.Notes, s.progressNoteID(n)) // An unreadable note is ignored, so the checkpoints in the ledger apply.
@@ -52,8 +55,8 @@ func (s *Sync) withPeers(progress map[partkey.Key]CopyProgress) map[partkey.Key]
 	return progress
 }
 
-// publishProgress keeps writing to the ledger how far this instance has mirrored each partition. The other instances hold their groups'
-// offsets back until this progress shows that the groups' output is mirrored.
+// publishProgress keeps writing to the ledger how far this instance has mirrored each partition. The other instances need that to copy
+// group offsets. An application may have written its output to any partition, and its commit is copied only after that output.
 func (s *Sync) publishProgress(ctx context.Context) {
 	var idle skipPeriod
 	var progress map[partkey.Key]CopyProgress
@@ -69,7 +72,8 @@ func (s *Sync) publishProgress(ctx context.Context) {
 
 		own := publishedProgress{}
 		lowest := int32(ledger.Partitions)
-		// While a switch is FENCED, the progress map omits idle topics. So other instances may have partitions even if the map shows none.
+		// shared says whether other instances mirror some of the partitions. Normally the loop below finds that out. But while a switch is
+		// FENCED, the loop doesn't see idle topics, so other instances are assumed to exist.
 		shared := s.fenced()
 		idle = s.newSkipPeriod(len(progress))
 		progress = s.fencedProgress()
@@ -110,8 +114,8 @@ func (s *Sync) ownsAll() bool {
 	return !slices.Contains(version.Owned[:], false)
 }
 
-// waitToPublish sleeps for d, and returns early if a switch becomes FENCED. While a switch is FENCED, it sleeps for only a tenth of d,
-// because the switch waits for the progress.
+// waitToPublish sleeps for d, and returns early if a switch becomes FENCED. While a switch is FENCED, it sleeps for only a tenth of d. The
+// switch is then waiting for each instance to publish how far it has mirrored.
 func (s *Sync) waitToPublish(ctx context.Context, d time.Duration) {
 	if s.fenced() {
 		backoff.Sleep(ctx, d/10)

@@ -15,8 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
-// sourceContact holds when the source last responded to the sync of group offsets, and up to which time the source's commits have been
-// read. It decides how long a failover waits for the source. The verdict uses it to say how current the copied offsets are.
+// sourceContact describes the contact between the sync of group offsets and the source: the time of the last response, and the time up to
+// which the source's commits have been read. It decides how long a failover waits for the source. The verdict uses it to say how current
+// the copied offsets are.
 type sourceContact struct {
 	checkedAt       time.Time // when the source last returned its cluster id
 	down            bool      // the newest request for the cluster id failed, or returned the wrong id
@@ -32,14 +33,15 @@ type clusterIDResult struct {
 }
 
 // listResult is the outcome of sending ListGroups to all brokers of a cluster: the groups that were found, and the error of a broker that
-// did not respond. The waves of a mirror cache and share it.
+// did not respond. It is cached, so that all waves of a mirror can use one result.
 type listResult struct {
 	groupListing
 	missing error
 }
 
-// acceptedSince returns the earliest time from which a response to another wave's request may be reused. It returns the zero time if no
-// response may be reused.
+// acceptedSince says how old a cached response may be. The syncs of a mirror's waves share their responses, and a response is reused only
+// if it was requested after the returned time. The zero time forbids any reuse. It is returned if fresh is set, or if the mirror has no
+// waves.
 func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
 	if fresh || len(s.o.Clients.syncs) == 1 {
 		return time.Time{}
@@ -47,8 +49,8 @@ func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
 	return s.now().Add(-life)
 }
 
-// sharedResult is like [coalesce.ResponseCache.Get]. But if since is zero, it makes the request at once and doesn't share the result with
-// other waves.
+// sharedResult returns a response from the cache that the waves share, if that response was requested after the given time. Otherwise it
+// calls request. If the time is zero, sharedResult bypasses the cache: it calls request at once, and doesn't store the result.
 func sharedResult[T any](
 	ctx context.Context,
 	s *Sync,
@@ -63,8 +65,8 @@ func sharedResult[T any](
 	return value, err
 }
 
-// checkSource makes sure that the source responds and has the id of the mirrored cluster. It may reuse the response to a request that
-// another wave made after the time since; see [Sync.acceptedSince].
+// checkSource makes sure that the source responds, and that its cluster id is the expected one. It may reuse a cached response that was
+// requested after the given time; see [Sync.acceptedSince].
 func (s *Sync) checkSource(ctx context.Context, limit time.Duration, since time.Time) error {
 	reqCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -101,8 +103,8 @@ func (s *Sync) listDestination(ctx context.Context) error {
 	return s.listDestinationSince(ctx, time.Time{})
 }
 
-// listDestinationSince refreshes the list of the destination's groups. It may reuse a list that another wave requested after the given
-// time. But it never reuses a list that was requested before the current list arrived.
+// listDestinationSince refreshes s.dstGroups, the list of the destination's groups. The syncs of all waves share a cached ListGroups
+// response. That response is reused only if it was requested after both the given time and the last refresh.
 func (s *Sync) listDestinationSince(ctx context.Context, since time.Time) error {
 	if !since.IsZero() && since.Before(s.dstGroups.at) {
 		since = s.dstGroups.at
@@ -163,8 +165,8 @@ func (s *Sync) readDue(ctx context.Context, x syncPass, whole bool) error {
 	}
 	fed := s.feed.running.Load()
 	p.again = s.feed.gap.Swap(false) || p.again
-	// The next sweep over all groups begins only when the previous sweep has finished. It doesn't wait for the interval if commits may have
-	// been missed (again).
+	// The next sweep over all groups begins only when the previous sweep has finished. Normally it also waits for the interval. It doesn't
+	// if p.again is set, which means that commits may have been missed.
 	sweepDue := p.again || now.Sub(p.began) >= s.o.Interval
 	begin := whole || (len(p.sweep) == 0 && sweepDue)
 	// the groups to read; the value is true for a group that the periodic read of all groups (the sweep) has picked
@@ -191,7 +193,8 @@ func (s *Sync) readDue(ctx context.Context, x syncPass, whole bool) error {
 		}
 	}
 	if !s.loadCopiesDue.IsZero() && !now.Before(s.loadCopiesDue) {
-		// This comes after the listing, which shows whether each group is a share group.
+		// loadCopies reads from the ledger which groups' offsets Lockstep has copied. It must run after ListGroups, because it checks that
+		// a group has the same type on both clusters.
 		s.loadCopies(ctx, x, requestTimeout)
 	}
 	s.checkRights(ctx)
@@ -220,8 +223,8 @@ func (s *Sync) readDue(ctx context.Context, x syncPass, whole bool) error {
 		p.done = p.cycle
 		s.markSwept(p.began)
 	}
-	// The verdict relies on all commits before contact.readUntil having been read. So readUntil advances only if no commit can have been
-	// missed.
+	// The verdict assumes that Lockstep has read every commit before contact.readUntil. So that time doesn't advance while a commit may
+	// have been missed.
 	known = earlier(known, p.lastLap)
 	switch {
 	case !responded || !p.whole:
@@ -241,9 +244,9 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// pickHinted adds to picked the groups for which the offsets topic has shown a commit. It adds as many as one sync cycle reads, beginning
-// with the groups that have waited longest. It returns a time up to which reading the picked groups covers all commits in the offsets
-// topic.
+// pickHinted adds to picked the groups whose commits have appeared in the offsets topic, but have not been fetched yet. It adds as many as
+// one sync cycle reads, beginning with the groups that have waited longest. It returns a time: once the picked groups are read, Lockstep
+// has all commits from before that time.
 func (s *Sync) pickHinted(picked map[string]bool) time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -265,9 +268,9 @@ func (s *Sync) markSwept(began time.Time) {
 	s.met.cycle.Set(s.now().Sub(began).Seconds())
 }
 
-// readGroups fetches the picked groups' offsets from the source. New offsets then wait until the records that their groups may have
-// produced are mirrored. The groups that picked maps to true are also queued for a comparison with the destination. readGroups reports
-// whether every coordinator responded.
+// readGroups fetches from the source the offsets of the groups in picked, and reports whether every coordinator responded. New offsets are
+// queued, and are copied only when the mirror has caught up with the source. If a group's value in picked is true, the group is also
+// scheduled for a comparison with the destination.
 func (s *Sync) readGroups(ctx context.Context, picked map[string]bool, x syncPass, limit time.Duration) (responded bool) {
 	var names, shares []string
 	for _, name := range slices.Sorted(maps.Keys(picked)) {
@@ -313,8 +316,8 @@ func (s *Sync) readGroups(ctx context.Context, picked map[string]bool, x syncPas
 	return responded
 }
 
-// storeFetched stores the source's response for one group. New offsets then wait until the records that the group may have produced are
-// mirrored. The caller must hold mu.
+// storeFetched stores the source's response for one group. New offsets are queued, and are copied only when the mirror has caught up with
+// the source. The caller must hold mu.
 func (s *Sync) storeFetched(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error, x syncPass) {
 	now := s.now()
 	w := s.plan.getOrAdd(name)

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// perRecheck is the time allotted to each offset that is in sync, so that at most 2,000 are compared with the destination per second. Each
-// group is nevertheless compared once per interval.
+// perRecheck limits how often Lockstep checks that copied group offsets are unchanged on the destination: at most 2,000 offsets per second.
+// The limit is exceeded if that is necessary to check each group once per Options.Interval.
 const perRecheck = 10 * perItem
 
 // recheck returns the groups to compare with the destination although their offsets on the source have not changed. This is needed because
@@ -33,9 +33,9 @@ func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 			continue
 		}
 		age := now.Sub(g.rechecked)
-		// Translating a share group's offsets needs reads of the log, so a share group is compared only once per interval. budget limits
-		// how many offsets one call picks for a comparison. Neither limit applies to a group that was deleted on the destination, or has
-		// gained or lost its members.
+		// A group is due if its turn has come and this call's budget of offsets is not used up. A share group's turn comes only once per
+		// Options.Interval, because translating its offsets needs reads of the log. A group is always picked if it was deleted on the
+		// destination, or has gained or lost its members.
 		itsTurn := age >= turn && (!g.share || age >= s.o.Interval)
 		due := budget > 0 && itsTurn
 		if due || s.dstGroups.groups[name].active != g.members || s.vanished(g) {

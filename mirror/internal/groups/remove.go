@@ -14,7 +14,7 @@ import (
 
 var errDeletionUnconfirmed = errors.New("the source does not confirm that the offset is gone")
 
-// deleteOffsets deletes those of a job's offsets from the destination that the source no longer has.
+// deleteOffsets deletes group offsets on the destination after they have been deleted on the source. j lists the offsets.
 func (s *Sync) deleteOffsets(ctx context.Context, j commitJob, x syncPass) {
 	var parts []*Partition
 	for _, i := range j.deleteIndexes {
@@ -35,7 +35,7 @@ func (s *Sync) deleteOffsets(ctx context.Context, j commitJob, x syncPass) {
 		}
 	}
 	if len(toDelete) > 0 {
-		// As with a commit, the request is not cancelled with ctx, so a failover waits for the response.
+		// A failover cancels ctx, but it must wait for this deletion to finish, as for a commit. So the request ignores the cancellation.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
 		w := s.plan.watched[j.g.name]
@@ -74,7 +74,8 @@ func (s *Sync) deleteOffsets(ctx context.Context, j commitJob, x syncPass) {
 	}
 }
 
-// unmarkCopy remembers that the destination's offset, if there is one, no longer counts as Lockstep's copy. The caller must hold mu.
+// unmarkCopy stops treating a group's offset on the destination as copied by Lockstep. From then on the offset, if there is one, is kept
+// like a client's own commit. The caller must hold mu.
 func (s *Sync) unmarkCopy(e *offsetEntry) {
 	e.setCopy(false)
 	e.setReason(NoSourceOffset, s.now())
@@ -82,9 +83,11 @@ func (s *Sync) unmarkCopy(e *offsetEntry) {
 	e.comparedCycle = s.cycles
 }
 
-// stillMirrored reports which of the partitions' topics still exist on the source and may be described by the user. For any other topic, a
-// coordinator returns no offsets, which looks as if the offsets were deleted. But the copy keeps such a topic's records, and so must keep
-// its offsets too. The request goes to the group's coordinator, because another broker may not know of the topic's deletion yet.
+// stillMirrored reports which of the partitions' topics are still visible on the source. If a topic was deleted, or Lockstep lacks Describe
+// on it, the coordinator returns no offsets for it. That looks like a deletion of the offsets. But the destination keeps the topic's
+// records, and so must keep its offsets too.
+//
+// The Metadata request goes to the group's coordinator, because another broker may not know of the topic's deletion yet.
 func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Partition) (map[string]bool, error) {
 	if s.contact.down {
 		return nil, errDeletionUnconfirmed
@@ -102,10 +105,11 @@ func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Partiti
 // mu.
 func (s *Sync) forgetGone(g *groupState) {
 	g.entries = slices.DeleteFunc(g.entries, func(e offsetEntry) (forget bool) {
-		// The source's last response omitted the offset, and the group has been compared with the destination since. The destination has no
-		// copied offset left to delete.
+		// An offset is gone if three things are true: the source's last response omitted it, a comparison with the destination has
+		// processed that, and the destination has no copy of it left to delete.
 		gone := e.absent && e.reason == NoSourceOffset && !e.isCopy
-		// A change still waits for records to be mirrored (blocked), or a failover has left the offset to be written later (pending).
+		// The entry is still needed while a change from the source waits for the mirror to catch up (blocked), or while a failover has left
+		// the offset to be written later (pending).
 		waits := e.blocked || e.pending
 		return gone && !waits
 	})

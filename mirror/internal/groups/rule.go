@@ -8,7 +8,7 @@ package groups
 type sourceCase uint8
 
 const (
-	// the source has not responded yet, or the group's first commit still waits for records to be mirrored
+	// no usable offset yet: the source has not responded, or the only offset that was read may not be copied until the mirror has caught up
 	srcUnknown      sourceCase = iota
 	srcNone                    // no offset: the group or the offset was deleted, or has expired
 	srcInvalid                 // the offset or the leader epoch is outside the valid range
@@ -23,12 +23,14 @@ const (
 type destinationCase uint8
 
 const (
-	dstNone      destinationCase = iota // no offset
-	dstBehind                           // a lower offset, or the same offset with another leader epoch
-	dstEqual                            // the same offset
-	dstAboveEnd                         // an offset above the known end of the copy, but not above the source's offset
-	dstAhead                            // a higher offset, or any offset if the source has none
-	dstTruncated                        // an offset that refers to truncated records
+	dstNone destinationCase = iota // no offset
+	// the destination's commit is lower than the source's, or has the same offset with another leader epoch
+	dstBehind
+	dstEqual // the same offset
+	// the destination's commit is above the known end of the copy, but not above the group's commit on the source
+	dstAboveEnd
+	dstAhead     // a higher offset, or any offset if the source has none
+	dstTruncated // an offset that refers to truncated records
 	destinationCaseEnd
 )
 
@@ -38,10 +40,11 @@ type Origin uint8
 
 // These are the values of Origin.
 const (
-	OriginUnknown     Origin = iota // nothing is known
-	OriginSource                    // the offset is Lockstep's copy, or the group has committed on the source more recently
-	OriginClient                    // a client has committed the offset on the destination
-	OriginClientAhead               // a client's offset that was ahead of the source's at the failover, and has not changed since
+	OriginUnknown Origin = iota // nothing is known
+	// Lockstep copied the destination's offset, or may overwrite it because the group's most recent commit was on the source
+	OriginSource
+	OriginClient      // a client has committed the offset on the destination
+	OriginClientAhead // a client's offset that was ahead of the source's at the failover, and has not changed since
 	originEnd
 )
 
@@ -108,7 +111,9 @@ func withoutOffset(s ruleInput) (offsetAction, Reason) {
 	case s.src == srcNone && s.origin == OriginSource && !s.members:
 		return deleteOffset, NoSourceOffset
 	case s.dst == dstTruncated:
-		return lowerOffset, Synced // The group would otherwise skip the records that replace the truncated records (H13).
+		// The destination's offset refers to records that were truncated from the copy. It is lowered, so that the group doesn't skip the
+		// records that replace them (H13).
+		return lowerOffset, Synced
 	}
 	return keepOffset, NoSourceOffset
 }
@@ -118,7 +123,8 @@ func whileMirrored(s ruleInput) (offsetAction, Reason) {
 	case s.dst == dstEqual:
 		return keepOffset, Synced
 	case s.dst == dstAboveEnd:
-		// The copy's known end may be out of date, and lowering the offset to that end would rewind the group (M23).
+		// The destination's offset lies above the copy's known end, but that end may be out of date. The offset is kept, because lowering
+		// it would rewind the group (M23).
 		return keepOffset, EndBehind
 	case s.dst == dstAhead && s.origin != OriginSource && !s.Rewind:
 		return keepOffset, ClientCommitted // A client may have committed the destination's offset, so it is lowered only at an operator's request.
@@ -126,16 +132,17 @@ func whileMirrored(s ruleInput) (offsetAction, Reason) {
 	return copyOffset, Synced
 }
 
-// afterFailover is the rule for a partition that has been failed over. A client's commit on the destination is kept, and has the state
-// ClientCommitted. If it is unknown which offset the destination had at the failover, a client may have committed the current offset. That
-// offset may then be raised, but is never lowered.
+// afterFailover decides what to do with a group's offset after the partition has been failed over. If a client has committed on the
+// destination, that commit is kept, and the returned reason is ClientCommitted. Sometimes Lockstep can't tell whether a client has
+// committed, because it doesn't know the offset at the failover. The destination's offset may then be raised, but is never lowered.
 func afterFailover(s ruleInput) (offsetAction, Reason) {
 	forward := s.dst == dstNone || s.dst == dstBehind
 	switch {
 	case s.dst == dstEqual:
 		return keepOffset, Synced
 	case s.origin == OriginClientAhead && !forward:
-		// At the failover, a client's offset was ahead of the source's. It is lowered only at an operator's request.
+		// A client had committed on the destination before the failover, and that offset was ahead of the source's. It is lowered only at
+		// an operator's request.
 		if s.Rewind {
 			return copyOffset, Synced
 		}

@@ -10,8 +10,8 @@ const (
 	// perItem is the time allotted to each partition or offset in requests whose size grows with the cluster. It limits those requests to
 	// 20,000 items per second.
 	perItem = 50 * time.Microsecond
-	// pollBudget is how many offsets one sync cycle reads by polling groups in turn. sweepBudget is how many it reads for the periodic
-	// sweep over all groups.
+	// pollBudget and sweepBudget limit how many offsets one sync cycle reads. pollBudget is for polling, which runs all the time for groups
+	// whose commits the offsets topic doesn't show. sweepBudget is for the sweep, which reads every group once per interval.
 	pollBudget  = int(cycleInterval / perItem)
 	sweepBudget = 10 * pollBudget
 	// groupCost is the minimum cost of reading one group, counted in offsets, when it is deducted from pollBudget or sweepBudget.
@@ -43,7 +43,8 @@ type watchedGroup struct {
 	offsets int  // the number of offsets in the newest response for the group
 	changed time.Time
 
-	notAtEndUntil time.Time // until this time, the share group is assumed not to begin at the log's end
+	// Until this time, Lockstep assumes that the share group's share.auto.offset.reset is not "latest", and doesn't read that config again.
+	notAtEndUntil time.Time
 }
 
 // readSchedule decides which groups' offsets are read from the source next, apart from the groups that are known to have just committed. It
@@ -56,7 +57,7 @@ type readSchedule struct {
 
 	sweep       []string  // the groups that the running sweep has yet to read
 	began       time.Time // when the newest sweep began
-	cycle       int32     // the sync cycle in which the newest sweep began
+	cycle       int32     // the number of the sync loop's iteration (sync cycle) in which the newest sweep began
 	done        int32     // the sync cycle in which the newest finished sweep began
 	again       bool      // the next sweep does not wait for the interval
 	findsMissed bool      // the running sweep looks for commits that the offsets topic and polling may have missed
@@ -81,7 +82,8 @@ func (p *readSchedule) getOrAdd(name string) *watchedGroup {
 
 func (p *readSchedule) sort() { p.names = slices.Sorted(maps.Keys(p.watched)) }
 
-// mayMissCommits reports whether there may be commits that only a sweep over all groups will find.
+// mayMissCommits reports whether the offsets topic and polling, which normally reveal new commits, may have missed some. Only a read of all
+// groups (a sweep) will find those commits.
 func (p *readSchedule) mayMissCommits() bool { return p.again || p.findsMissed }
 
 // pickFromSweep moves the next groups of the sweep, the periodic read of all groups, into picked. It stops when their offsets have used up

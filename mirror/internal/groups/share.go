@@ -30,16 +30,17 @@ type OffsetTranslator interface {
 	Virtual(ctx context.Context, k partkey.Key, l *epoch.Log, p int64) (int64, error)
 }
 
-// BeyondEnd is the translation of a share group's start offset that lies above the end of the destination's log. That happens when the
-// destination has lost records. The group would skip the records that are written below its start offset later.
+// BeyondEnd is the result of [OffsetTranslator.Virtual] if a share group's start offset lies above the end of the destination's log. That
+// happens when the destination has lost records. The group would then skip all new records until the log reaches its start offset.
 const BeyondEnd = math.MaxInt64
 
 var errNotTranslated = errors.New("the offset can't be looked up in the destination's log")
 
-// mirroredEnd returns an offset that the source's log had reached before the current sync cycle sent its first request, or -1.
+// mirroredEnd returns the end of a partition's copy at the start of the current sync cycle, or -1. The source's log had reached that offset
+// before the cycle sent its first request.
 //
-// A share group without lag has consumed everything below that offset, and need not get its last records again. The lag is used because it
-// is exact, whereas the stored start offset can be too low. A broker stores a new start offset only with the next acknowledgement.
+// So if the source reports no lag for a share group, the group has consumed everything below that offset, and its start offset can be
+// raised to it. The reported start offset can be too low, because a broker stores a new start offset only with the next acknowledgement.
 func (s *Sync) mirroredEnd(topic string, partition int32) int64 {
 	if p := s.find(topic, partition); p != nil {
 		return p.bounds.End
@@ -124,8 +125,9 @@ func (s *Sync) toVirtual(ctx context.Context, name string, p *Partition, physica
 	if to := s.targetStart(name, p); to >= 0 {
 		at, err := s.o.Translator.Physical(ctx, p.Key, p.bounds.Log, to)
 		if err != nil || at == physical {
-			// The broker's offset corresponds to the start offset that the group should have. This check also works if that start offset
-			// lies inside a batch whose records the mirror has renumbered.
+			// The broker already has the start offset that the group should have. The target is converted to the broker's numbering for
+			// this check, instead of the reverse. That direction works even inside a batch whose offsets had gaps on the source, and were
+			// renumbered by the mirror.
 			return to, err
 		}
 	}
@@ -136,9 +138,11 @@ func (s *Sync) toVirtual(ctx context.Context, name string, p *Partition, physica
 	return min(v, p.bounds.End), err
 }
 
-// rememberStart stores a share group's start offset on the destination, as the broker counts it (physical) and as clients see it (virtual).
-// If the broker's offset is unchanged, no client has moved the group. But a truncation or a loss of records may have changed the offset
-// that clients see. That change is applied without counting as a client's commit.
+// rememberStart keeps in memory which start offset a share group has on the destination, in the broker's numbering (physical). virtual is
+// the same offset in the clients' numbering.
+//
+// If physical is the same as at the last call, no client has moved the group. But a truncation or a loss of records may have changed
+// virtual. rememberStart then updates the known offset, so that the change is not mistaken for a client's progress.
 func (s *Sync) rememberStart(g *groupState, p *Partition, physical, virtual int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,8 +155,8 @@ func (s *Sync) rememberStart(g *groupState, p *Partition, physical, virtual int6
 	starts[p] = physical
 }
 
-// targetStart returns the start offset that a share group should have on the destination, as clients see it. It returns -1 if the group has
-// no start offset on the source.
+// targetStart returns the start offset that a share group should have on the destination. The result is in the clients' numbering, not the
+// broker's. It is -1 if the group has no start offset on the source.
 func (s *Sync) targetStart(name string, p *Partition) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -14,8 +14,10 @@ import (
 var errNoShareAPI = errors.New("the coordinator doesn't offer share groups' offsets (AlterShareGroupOffsets, Kafka 4.1 and later)")
 
 // fetchShareOffsets is like fetchOffsets, but fetches the start offsets of share groups. It returns no leader epochs, because a share
-// group's epoch says nothing about records. If done is not nil, the start offset of a group without lag is raised to the offset that done
-// returns.
+// group's epoch says nothing about records.
+//
+// The broker's stored start offset can be too low for a group without lag. If done is not nil, it must return an offset that the partition
+// had reached before this call. The start offset of a group without lag is then raised to that offset.
 func (c *groupClient) fetchShareOffsets(
 	ctx context.Context,
 	groups []string,

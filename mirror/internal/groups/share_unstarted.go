@@ -17,12 +17,13 @@ import (
 // The source reports the start offset -1 for a share group's partition until the group has acknowledged a record in that partition. It also
 // reports -1 when its share coordinator fails to respond. Neither case is a deletion, so a start offset that is already known is kept.
 //
-// If no start offset is known and the group begins at the log's end, Lockstep assumes a start offset. It uses the source's end offset from
-// the time when the source first lists the partition for the group. The partition is listed before it is assigned to members. So the
-// assumed offset is not above the offset at which the members' first fetch begins (M12).
+// If no start offset is known and the group's share.auto.offset.reset is "latest", Lockstep assumes a start offset. When the partition
+// first appears among the group's offsets, Lockstep takes the partition's current end on the source. That happens before the partition is
+// assigned to members. So the assumed offset is not above the offset of the members' first fetch (M12).
 
 // shareState holds the extra state for copying one share group's start offsets. It has the start offsets that Lockstep has assumed because
-// the source had none yet. It also has the start offsets as the destination's broker counts them.
+// the source had none yet. It also has the destination's start offsets in the broker's own numbering, which differs from the offsets that
+// clients see.
 type shareState struct {
 	assumed  map[*Partition]int64 // the source's end offsets that are used in place of a missing start offset
 	physical map[*Partition]int64 // the start offset that was last read from or written to the destination, in the broker's numbering
@@ -35,7 +36,8 @@ func (g *groupState) shares() *shareState {
 	return g.starts
 }
 
-// isAssumed reports whether an entry's source offset is only the assumed log end, instead of a start offset that the source has reported.
+// isAssumed reports whether Lockstep has only assumed a share group's start offset in e. If the source reports no start offset yet,
+// Lockstep may use the partition's end in its place.
 func (g *groupState) isAssumed(e *offsetEntry) bool {
 	if g.starts == nil {
 		return false
@@ -48,8 +50,9 @@ func (g *groupState) isAssumed(e *offsetEntry) bool {
 // again.
 const resetConfigTTL = 10 * time.Second
 
-// fillStarts replaces a share group's start offsets of -1 in the source's response, with the last known start offset or with the log's end.
-// It returns the start offsets for which it has assumed the log's end.
+// fillStarts fills in a share group's missing start offsets in ts, the source's response to DescribeShareGroupOffsets. A missing offset is
+// -1. It is replaced with the last known start offset. If none is known and the group begins at the log's end, that end is used instead.
+// fillStarts returns the offsets for which it has used the log's end.
 func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, x syncPass) map[*Partition]int64 {
 	blank := s.keepStarts(name, ts, x)
 	topics := []string{}
@@ -66,8 +69,8 @@ func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetc
 	atEnd, err := sharereset.AtEnd(ctx, s.src.cl, name)
 	beginsElsewhere := err == nil && !atEnd
 	if beginsElsewhere || errors.Is(err, kerr.GroupAuthorizationFailed) {
-		// The log's end is the right start offset only if share.auto.offset.reset is known to say so. Otherwise the group would skip
-		// records. If the user may not read that config, the checks before a switch report the missing right.
+		// The log's end is used only if share.auto.offset.reset is known to be "latest". With any other setting, starting at the end would
+		// skip records. If Lockstep has no right to read that config, the checks before a switch report the missing right.
 		w.notAtEndUntil = s.now().Add(resetConfigTTL)
 		return nil
 	}
@@ -122,10 +125,10 @@ func (s *Sync) keepStarts(
 			case a.Offset == -1:
 				blank[p] = a
 			case e == nil || g.starts == nil:
-				// The source reports a start offset, and there is no assumed offset to forget.
+				// The source reports a start offset. Lockstep has never substituted the log's end for it, so there is nothing to clean up.
 			case g.isAssumed(e) && a.Offset != e.src.At:
-				// The source reports a real start offset now. But src is still the assumed offset, and must stay marked as assumed until it
-				// is replaced.
+				// The source reports a real start offset now. But e.src still holds the log's end, which Lockstep had assumed in its place.
+				// The mark as assumed must stay until the real offset becomes ready to be copied and replaces e.src.
 			default:
 				delete(g.starts.assumed, p)
 			}
@@ -134,9 +137,10 @@ func (s *Sync) keepStarts(
 	return blank
 }
 
-// decideAssumed decides what to do with a share group's start offset that the source has not reported, and that Lockstep has only assumed.
-// It returns false if the usual rule applies. An assumed offset never replaces a start offset that the destination has. It is also not
-// written while the copy ends below it, because a lowered start offset is worse than none.
+// decideAssumed handles a share group's start offset that Lockstep has only assumed, because the source has reported none. An assumed
+// offset never replaces a start offset that the destination has. It is also not written until the mirror has reached it. Lockstep would
+// have to write the copy's end instead, and too low a start offset is worse than none. In all other cases ok is false, and the caller
+// treats the offset like a reported one.
 func decideAssumed(e *offsetEntry) (_ Decision, ok bool) {
 	switch b := &e.part.bounds; {
 	case e.dst.At >= 0:

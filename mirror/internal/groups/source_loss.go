@@ -8,9 +8,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// A source that has lost its offsets topic responds as if every group had been deleted. The destination's offsets are then the only ones
-// left. So when many groups vanish at once, Lockstep treats their offsets on the destination as if clients had committed them. No instance
-// then deletes those offsets. A group's offset is copied again when the source has a new commit.
+// A source that has lost its offsets topic responds as if every group had been deleted. Lockstep normally repeats a deletion on the
+// destination, but that would now destroy the only offsets left. So when many groups vanish at once, Lockstep stops treating their offsets
+// as its own copies. No instance then deletes them, because only copied offsets are ever deleted. A group's offset is copied again when the
+// source has a new commit.
 
 // preventMassDeletion removes the deletions from the jobs if the source has lost many groups at once, or if that can't be checked now.
 func (s *Sync) preventMassDeletion(ctx context.Context, jobs []commitJob) {
@@ -44,9 +45,10 @@ func (s *Sync) preventMassDeletion(ctx context.Context, jobs []commitJob) {
 	}
 }
 
-// lostGroups returns the groups that have copied offsets on the destination and no offset on the source, but only if there are many such
-// groups. It uses ListGroups on the source, because reading all groups' offsets would take too long. The caller stores a loss in the
-// ledger, where an operator can accept it.
+// lostGroups detects that the source has lost many groups at once, and returns those groups. A group is lost if Lockstep copied its offsets
+// earlier, and the source now has none. If only a few groups are gone, the result is empty. lostGroups uses ListGroups on the source,
+// because reading all groups' offsets would take too long. The caller reports the loss in the ledger, where it stays until an operator
+// accepts it.
 func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	copies := map[string][]*offsetEntry{}
 	for name, g := range s.groups {
@@ -56,8 +58,8 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 			}
 		}
 	}
-	// The groups that vanished in a recent mass loss no longer count as copied. The groups that vanish after them may then seem too few for
-	// a mass loss. So while a loss is recent, any number of vanished groups counts as part of it.
+	// When the source loses many groups, Lockstep may notice them in several steps. The groups of a later step may be too few to count as a
+	// mass loss by themselves. So while the ledger has a recent loss, any number of vanished groups counts as part of it.
 	known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups)
 	goesOn := known != nil && !known.Accepted && s.now().Sub(known.At) < lossnote.Window
 	if !goesOn && !lossnote.IsMassLoss(len(copies), len(copies)) {
@@ -104,7 +106,8 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 	return gone, nil
 }
 
-// saveLoss stores the loss of groups in the ledger, so that the verdict shows it. It does nothing if the ledger already has this loss.
+// saveLoss stores in the ledger that many groups have vanished from the source at once, so that the verdict shows it. It does nothing if
+// the ledger already has this loss.
 func (s *Sync) saveLoss(ctx context.Context, lost map[string]bool) error {
 	l := lossnote.Loss{
 		Mirror:  s.o.Mirror,

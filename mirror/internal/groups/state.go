@@ -29,32 +29,38 @@ type syncedPair struct{ src, dst Offset }
 // offsetEntry is the sync state of one group's committed offset of one partition: the offset on the source, the offset on the destination,
 // and why they differ. There may be a million entries.
 //
-// A new commit from the source first waits at the commit barrier, until the records that its group may have produced are mirrored.
+// A new commit from the source is not copied at once. The group's application may have written output before the commit, and that output
+// must be mirrored first.
 type offsetEntry struct {
 	part *Partition
 	read sourceCommit // the newest commit that was read from the source
-	src  Offset       // the newest commit from the source that may be copied, because the records that it waited for are mirrored
-	meta uint64       // the hash of src's metadata
+	// the newest commit from the source that may be copied, because the mirror has all records that were written before it
+	src  Offset
+	meta uint64 // the hash of src's metadata
 	text *string
 	dst  Offset     // the newest offset that was seen on the destination
 	last syncedPair // the two offsets when they were last in sync; valid if wasSynced is set
 
 	skips int64 // how many records the group would skip because dst is ahead of src
 
-	sourceRead      bool // the source has responded for this offset
-	outdated        bool // the source's last response came before the partition's last failover
-	absent          bool // the source's newest response omitted the partition
-	sourceMoved     bool // the source's offset has changed, and no comparison with the destination has processed that yet
-	isCopy          bool // dst counts as Lockstep's copy, and may be lowered or deleted; see [OriginSource]
-	clientCommitted bool // a client has committed on the destination since Lockstep last treated dst as copied from the source
+	sourceRead  bool // the source has responded for this offset
+	outdated    bool // the source's last response came before the partition's last failover
+	absent      bool // the source's newest response omitted the partition
+	sourceMoved bool // the source's offset has changed, and no comparison with the destination has processed that yet
+	// dst counts as copied by Lockstep, not as committed by a client, so Lockstep may lower or delete it; see [OriginSource]
+	isCopy          bool
+	clientCommitted bool // a client has changed dst, and Lockstep has not taken the offset over again since
 	dstReadFailed   bool // the newest try to read dst has failed
-	blocked         bool // the commit in read still waits until the records that its group may have produced are mirrored
-	compared        bool // dst has been read
-	wasSynced       bool // dst has been in sync with the source, or dst was found at a failover and Lockstep may have copied it
-	pending         bool // the partition's report lists src as still to be written
-	reason          Reason
-	unreadReason    Reason // why the offset could not be read in the source's newest response, or 0
-	comparedCycle   int32  // the sync cycle that last checked or wrote dst; at first, the cycle before the entry was created
+	// the source's newest commit (e.read) may not be copied yet, because the mirror lacks records that were written before it
+	blocked  bool
+	compared bool // dst has been read
+	// wasSynced is set if dst has been in sync with the source. It is also set if the state was restored from the ledger after a failover,
+	// and dst could have come from Lockstep.
+	wasSynced     bool
+	pending       bool // a failover or an operator's sync could not write src to the destination, so it is still to be written
+	reason        Reason
+	unreadReason  Reason // why the offset could not be read in the source's newest response, or 0
+	comparedCycle int32  // the sync cycle that last checked or wrote dst; at first, the cycle before the entry was created
 
 	// These are Unix times in seconds, or 0 for never.
 	since   int64 // when reason was set
@@ -78,14 +84,15 @@ func (e *offsetEntry) release(c sourceCommit) {
 // groupState is the state that the sync of offsets keeps for one consumer group or share group. It holds the group's offsets on both
 // clusters for each partition that this instance mirrors, and any error that affects the whole group.
 type groupState struct {
-	name         string
-	share        bool   // the group is a share group, so its offsets are start offsets
-	reason       Reason // why the whole group is not synced; if 0, each entry has its own reason
-	err          string // the error message, if the reason was caused by an error
-	since        int64
-	entries      []offsetEntry // sorted by Partition.id
-	forceCompare bool          // the next sync cycle compares all of the group's offsets that are not settled
-	tried        time.Time     // when the group was last picked for a comparison with the destination
+	name    string
+	share   bool   // the group is a share group, so its offsets are start offsets
+	reason  Reason // why the whole group is not synced; if 0, each entry has its own reason
+	err     string // the error message, if the reason was caused by an error
+	since   int64
+	entries []offsetEntry // sorted by Partition.id
+	// the next sync cycle compares the group's offsets with the destination's, except those that are known to match
+	forceCompare bool
+	tried        time.Time // when the group was last picked for a comparison with the destination
 
 	members   bool      // the group had members on the destination when it was last compared
 	rechecked time.Time // when Sync.recheck last picked the group
@@ -119,9 +126,12 @@ func (g *groupState) setReason(r Reason, err error, now time.Time) {
 // new to read would lose its copied offsets.
 const rewriteAfter = 12 * time.Hour
 
-// updateDestination stores the offset that was read from the destination, and decides whether the source's offset may overwrite it
-// (isCopy). The cluster on which the offset changed last takes precedence. If both offsets have changed, the source takes precedence. While
-// the group has members on the destination, changes on the source are ignored. Otherwise the group would be rewound long afterwards.
+// updateDestination stores the offset that was read from the destination. It also decides whether the source's offset may overwrite it, and
+// sets isCopy accordingly. The cluster on which the offset changed last takes precedence. If both offsets have changed, the source takes
+// precedence.
+//
+// While the group has members on the destination, changes on the source are ignored. Otherwise an old change would rewind the group when
+// those members leave.
 func (e *offsetEntry) updateDestination(dst Offset, members bool) {
 	moved := e.compared && dst.At != e.dst.At
 	e.dst = dst
@@ -129,7 +139,8 @@ func (e *offsetEntry) updateDestination(dst Offset, members bool) {
 	e.dstReadFailed = false
 	switch {
 	case e.part.bounds.FailedOver:
-		// The partition is STOPPED, so [offsetEntry.facts] derives the offset's origin from the offset at the failover.
+		// The partition is STOPPED, so isCopy is not used. To find out whether a client has committed, [offsetEntry.facts] compares dst
+		// with its value at the failover.
 	case e.sourceMoved && !members:
 		e.setCopy(true)
 	case moved:
@@ -150,11 +161,13 @@ func (e *offsetEntry) sourceUnknown() bool {
 	case e.outdated:
 		return true // The source's response dates from before the partition's last failover, and the group may have moved since.
 	}
-	// The group's first commit still waits for records to be mirrored, so the -1 in src doesn't mean a deletion.
+	// src is set only when a commit may be copied. So while the group's first commit waits for the mirror to catch up, src is still -1.
+	// That doesn't mean a deletion.
 	return e.blocked && e.src.At == -1
 }
 
-// facts returns the inputs that [Decide] needs about this offset, besides the two clusters' offsets and the log.
+// facts collects the circumstances that [Decide] needs for a group's offset of one partition, such as who wrote the offset on the
+// destination.
 func (e *offsetEntry) facts(members bool, overrides Overrides) *OffsetFacts {
 	k := &OffsetFacts{SourceUnknown: e.sourceUnknown(), Members: members, Overrides: overrides}
 	switch {
@@ -233,19 +246,20 @@ func (g *groupState) add(p *Partition, cycle int32, now time.Time) *offsetEntry 
 	return &g.entries[i]
 }
 
-// isEcho reports whether the source's offset only repeats the destination's, because a failback now copies offsets to the source. Such an
-// offset would make a group that skips records look as if it were in sync. So the source's offset from the time of the failover is kept
-// instead.
+// isEcho reports whether the source's offset is only a copy of the destination's offset. That happens after a failback, when a mirror in
+// the opposite direction copies offsets to the source. The two offsets then always match, which would hide that a group skips records. So
+// the caller ignores such an offset, and keeps the source's offset from the time of the failover.
 func (e *offsetEntry) isEcho() bool {
 	// The partition is STOPPED on the destination, and the source mirrors it from the destination.
 	mirroredBack := e.part.failedOver() && e.part.mirroredBack
-	// A failback can only copy an offset that exists on the destination. If the source's offset could not be read earlier (unreadReason),
-	// it is read again, because there is no earlier value to keep.
+	// A failback can only copy an offset that exists on the destination. If the earlier read of the source's offset failed (unreadReason),
+	// there is no earlier value to keep. The result is then false, so that the caller accepts the new value.
 	return mirroredBack && e.dst.At >= 0 && e.unreadReason == 0
 }
 
-// updateSource stores the source's response for this offset, and reports whether the commit has changed. swept is set if all groups have
-// been read once since the partition's mirroring began. In that case, a group's first offset counts as a new commit.
+// updateSource stores the group's commit from the source's response, and reports whether the commit has changed. swept is set if all groups
+// have been read once since the partition's mirroring began. A commit that appears for the first time after that read must be recent, so it
+// counts as a change on the source.
 func (e *offsetEntry) updateSource(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool) bool {
 	if e.isEcho() {
 		return false
@@ -275,8 +289,10 @@ func (e *offsetEntry) updateSource(a *kmsg.OffsetFetchResponseGroupTopicPartitio
 }
 
 // merge stores the source's offsets of the partitions in scope, and reports whether an offset that was already known has changed. An offset
-// that the source no longer has becomes -1, and its entry is dropped after the deletion has reached the destination. swept is the sync
-// cycle in which the newest finished read of all groups began.
+// that the source no longer has becomes -1, and its entry is dropped after the deletion has reached the destination.
+//
+// swept is the sync cycle in which the last complete read of all groups began. It shows whether an offset that is seen for the first time
+// is a recent commit.
 func (g *groupState) merge(
 	ts []kmsg.OffsetFetchResponseGroupTopic,
 	find func(topic string, p int32) *Partition,

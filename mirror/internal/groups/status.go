@@ -87,7 +87,7 @@ func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool
 
 // displayedReason returns the sync state that operators see for an offset. The caller must hold mu.
 //
-// A new commit from the source waits until the records that its group may have produced are mirrored. Operators see that wait as
+// A new commit is copied only after the output that the group's application wrote before it is mirrored. Operators see that wait as
 // OutputBehind.
 func (s *Sync) displayedReason(e *offsetEntry) Reason {
 	switch {

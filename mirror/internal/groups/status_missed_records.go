@@ -53,8 +53,8 @@ func (s *Sync) findMisses() []verdict.Trouble {
 	}}
 }
 
-// wouldMiss returns the message for a group whose next n records are missing from the copy. The text differs from [groupreport.WouldSkip],
-// because WouldSkip marks an offset that a rewind can correct.
+// wouldMiss returns the message for a group whose next n records are missing from the copy. The text must differ from that of
+// [groupreport.WouldSkip]. That message means that rewinding the group helps, and here it doesn't.
 func wouldMiss(n int64) string {
 	return "has not read " + plural.Of(n, "record") + " that the copy lacks"
 }

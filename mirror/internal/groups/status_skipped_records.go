@@ -19,8 +19,8 @@ func (s *Sync) Troubles() []verdict.Trouble {
 	return s.health.skips
 }
 
-// skipSummary sums up the groups, partitions and number of records that consumers would skip after a failover. It is used to word one
-// problem in the verdict.
+// skipSummary counts the records that consumers would skip after a failover, and lists the affected groups and partitions. The text of one
+// problem in the verdict is built from it.
 type skipSummary struct {
 	groups         map[string]bool
 	parts          map[partkey.Key]bool

@@ -47,9 +47,9 @@ func (s *Sync) updateSafeTime(before time.Time, cycleErr error) {
 	if cycleErr != nil && !s.contact.down {
 		c.Why = cycleErr.Error()
 	}
-	// Safe is cleared while a new partition may have commits that are not copied, because only a read of all groups finds them. Safe is
-	// also cleared if the source has groups and this instance has no partition. That happens while topics are copied anew. The verdict
-	// would otherwise apply the old time to the new copies.
+	// Safe is cleared in two cases. First, a partition that this instance has just begun to mirror may have old commits, which are found
+	// only when all groups have been read. Second, the source may have groups while this instance has no partition, as happens while topics
+	// are copied again from scratch. The verdict must not apply the earlier value of Safe to the new copies.
 	unread := s.mayHaveUncopied() || (len(s.topics) == 0 && len(s.plan.watched) > 0)
 	if unread {
 		c.Safe = time.Time{}
@@ -70,11 +70,11 @@ func (s *Sync) updateSafeTime(before time.Time, cycleErr error) {
 	}
 }
 
-// committedAfter returns a time that precedes all commits in r, or zero if no such time is known. r is a batch of waiting offsets that the
-// last sync cycle has begun.
+// committedAfter returns a time that precedes all commits in r, or zero if no such time is known. r is a set of group offsets that the last
+// sync cycle has read, and that are not fully copied yet.
 func (s *Sync) committedAfter(r *barrierRound, before time.Time) time.Time {
-	// The first read of all groups for a partition finds commits of any age. If the topic was copied anew, the destination has none of
-	// those commits.
+	// When a partition's mirroring begins, the first read of all groups can find commits of any age. If the topic was copied again from
+	// scratch, the destination has none of them. So no time is returned if r contains such a commit.
 	firstSweep := func(h blockedOffset) bool {
 		return h.part.beganCycle > s.safeTimeSweep && !ledger.IsDrillTopic(h.part.Topic)
 	}
@@ -86,9 +86,9 @@ func (s *Sync) committedAfter(r *barrierRound, before time.Time) time.Time {
 	return before
 }
 
-// mayHaveUncopied reports whether a group may have an offset in a partition that is not ready for syncing yet. Only a partition that is
-// new, or is about to be mirrored again after a failover, counts. The verdict warns of such a partition only until the partition is
-// mirrored, but the offset can reach the destination up to one sync cycle later. The caller must hold mu.
+// mayHaveUncopied reports whether a group may have uncopied offsets in a partition whose mirroring is about to begin, or to resume after a
+// failover. The verdict's own warning about such a partition ends as soon as the partition is mirrored. The offsets can arrive up to one
+// sync cycle later, and mayHaveUncopied covers that gap. The caller must hold mu.
 func (s *Sync) mayHaveUncopied() bool {
 	for _, p := range s.activeParts() {
 		if p.reason != NotReady || ledger.IsDrillTopic(p.Topic) {
@@ -113,9 +113,9 @@ func (s *Sync) mayHaveUncopied() bool {
 	return false
 }
 
-// findUnwritten returns a message about one group whose offset should have been written or deleted on the destination, but was not. lost
-// reports that a copied offset has vanished from the destination. In that case, there is no limit to how far a failover would rewind the
-// group. The caller must hold mu.
+// findUnwritten returns a message about one group whose offset should have been written or deleted on the destination, but was not. The
+// second result is true if a copied offset has vanished from the destination. In that case, there is no limit to how far a failover would
+// rewind the group. The caller must hold mu.
 func (s *Sync) findUnwritten() (why string, lost bool) {
 	first := ""
 	for name := range s.toCompare {
@@ -154,13 +154,14 @@ func (e *offsetEntry) unwritten() bool {
 		// The partition has never been ready for syncing. [Sync.mayHaveUncopied] handles that case.
 		return false
 	case e.reason == Synced && e.last.src == e.src:
-		// An offset that was lowered to the copy's end counts as written only while that end is known to be unchanged.
+		// If the source's offset lay beyond the copy's end, Lockstep has committed that end instead. The offset must be written again as
+		// soon as the end may have moved.
 		return e.dst.At < e.src.At && (p.reason != 0 || p.changedCycle > e.comparedCycle)
 	case e.reason == ClientCommitted: // A client has committed on the destination, so a failover doesn't change the group's position.
 		return false
 	case e.reason == HasMembers && (e.clientCommitted || e.dst.At > e.src.At):
-		// The group has moved to the destination. Having members on the destination is not enough to show that, because a switch or a
-		// failover may have left stale members behind.
+		// The group has moved to the destination: it has members there, and a client has committed there or the offset is ahead of the
+		// source's. Members alone would not show that, because a switch or a failover may have left stale members behind.
 		return false
 	case e.src.At < 0 && (!e.isCopy || e.sourceUnknown()): // there is nothing to write or to delete
 		return false

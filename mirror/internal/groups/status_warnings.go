@@ -30,15 +30,15 @@ type syncHealth struct {
 	syncedUntil verdict.GroupSync
 }
 
-// An offset that waits for partitions to catch up is shown as waiting after blockedShowAfter. Status warns of the wait after
-// blockedWarnAfter.
+// A group's new offset is copied only when the mirror has caught up with the source. If that takes longer than blockedShowAfter, the offset
+// is shown as waiting. After blockedWarnAfter, status also warns of the wait.
 const (
 	blockedShowAfter = 2 * time.Second
 	blockedWarnAfter = 10 * time.Second
 )
 
-// checkRights checks once per interval whether Lockstep's user may describe the source's groups. An instance without partitions checks too,
-// because `lockstep status` may query any instance.
+// checkRights checks once per interval whether Lockstep's user may describe the source's groups. It does so even if this instance mirrors
+// no partition, because `lockstep status` may query any instance.
 func (s *Sync) checkRights(ctx context.Context) {
 	if s.now().Sub(s.contact.rightsCheckedAt) < s.o.Interval {
 		return
@@ -68,8 +68,8 @@ func textsOf(warnings []Warning) (texts []string) {
 	return texts
 }
 
-// coverageWarnings returns warnings about groups whose offsets are not copied, or are copied without waiting for all partitions. It also
-// reports whether missing rights are certainly among the causes.
+// coverageWarnings returns warnings about groups whose offsets are not copied. It also warns if offsets are copied while some partitions
+// lag, because the applications' output may then be missing. The result denied is true if missing rights are certainly among the causes.
 func (s *Sync) coverageWarnings() (warnings []Warning, denied bool) {
 	var refused, shares []string
 	for name, g := range s.groups {
@@ -107,8 +107,8 @@ func (s *Sync) coverageWarnings() (warnings []Warning, denied bool) {
 	return warnings, denied
 }
 
-// exemptBehind returns the partitions that group offsets don't wait for, although their copies are behind the source's last known high
-// watermarks.
+// exemptBehind returns the partitions whose copies lag behind the source's last known high watermarks, but don't delay the copying of group
+// offsets. Normally any lagging partition delays it.
 func (s *Sync) exemptBehind() []partkey.Key {
 	if b := &s.barrier; len(b.exemptBehind) > 0 {
 		progress := s.copyProgress()

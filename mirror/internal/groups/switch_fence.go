@@ -16,24 +16,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// While a switch is FENCED, clients wait for the last sync of their offsets, and join their groups right after that sync. An offset that is
-// written later is of no use to them. So the last sync waits for conditions instead of fixed times, and postpones as little as it can.
+// While a switch is FENCED, clients wait for the last sync of their group offsets, and join their groups right after that sync. An offset
+// that is written later is of no use to them. So the last sync tries hard to write every offset, and it polls for conditions instead of
+// sleeping for fixed times.
 //
-// The commit barrier still holds offsets back until the records that their groups have produced are mirrored, because the source may die
-// during the switch (R9).
+// Even now, an offset is copied only after the output that its application wrote is mirrored, because the source may die during the switch
+// (R9).
 
 const (
 	// fencedPoll is the time between two checks of a condition while a switch is FENCED.
 	fencedPoll = 4 * time.Millisecond
 	// fencedRetryPause is the pause before the second try of a switch's last sync. Later pauses are multiples of it.
 	fencedRetryPause = 25 * time.Millisecond
-	// fencedWait limits the waits for commit markers and for other partitions during a switch. It is long, because the switch has its own
-	// time limit, and giving up earlier would only make the switch fail.
+	// fencedWait limits two waits in a switch's last sync of group offsets: for the source's transaction markers, and for all partitions to
+	// be fully mirrored. It is long, because the switch has its own time limit, and giving up earlier would only make the switch fail.
 	fencedWait = 10 * time.Second
-	// fencedGather is the time, per partition, for which a switch's last sync waits until all partitions have requested it. The wait pays
-	// off, because a sync for only some partitions delays the remaining partitions.
+	// fencedGather is added, for each partition, to the time limit for collecting a switch's requests to sync group offsets. Each
+	// partition's failover makes one request. All requests are collected first, because a sync for only some partitions would delay the
+	// others.
 	fencedGather = 2 * time.Millisecond
-	// fencedCyclePause is how long, per partition, the regular sync cycles pause when a switch becomes FENCED.
+	// fencedCyclePause times the number of partitions is how long the periodic copying of group offsets pauses when a switch becomes
+	// FENCED. The pause keeps that work from delaying the switch.
 	fencedCyclePause = 300 * time.Microsecond
 	// fencedTries is how often a switch's last sync is tried. A try can fail because a coordinator has moved, or because a group's members
 	// are just leaving.
@@ -42,7 +45,8 @@ const (
 
 func (s *Sync) fenced() bool { return s.o.Fenced != nil && s.o.Fenced() }
 
-// fencedProgress returns the copy progress of at least those partitions that a switch's last sync may have to wait for.
+// fencedProgress returns how far the partitions are mirrored. During a switch, it may omit the topics that the switch has found idle and
+// fully copied.
 func (s *Sync) fencedProgress() map[partkey.Key]CopyProgress {
 	if s.o.FencedProgress == nil {
 		return s.o.Progress()
@@ -50,9 +54,9 @@ func (s *Sync) fencedProgress() map[partkey.Key]CopyProgress {
 	return s.o.FencedProgress()
 }
 
-// gatherRequests waits until the partitions of one failover have requested their last sync, so that one sync serves them all. Normally it
-// waits for a fixed time. A switch fails all partitions over, so during a switch it counts the partitions that have yet to make their
-// request.
+// gatherRequests collects the requests for a last sync of group offsets, which each partition makes before it fails over. One sync can then
+// serve them all. Normally gatherRequests sleeps for a fixed time. In a switch, the number of partitions is known, so it waits until all
+// requests have arrived or a time limit has passed.
 func (s *Sync) gatherRequests(ctx context.Context, x syncPass) {
 	if !x.fenced {
 		backoff.Sleep(ctx, gatherWait)
@@ -77,8 +81,8 @@ func (s *Sync) gatherRequests(ctx context.Context, x syncPass) {
 	})
 }
 
-// awaitRequests waits until enough partitions have requested their last sync, or until the timeout. The function enough is called with the
-// current number of such partitions.
+// awaitRequests waits until enough partitions have requested the last sync of group offsets before their failover, or until the timeout.
+// The function enough is called with the current number of such partitions.
 func (s *Sync) awaitRequests(ctx context.Context, timeout time.Duration, enough func(waiting int) bool) {
 	for limit := time.After(timeout); ; {
 		s.mu.Lock()
@@ -100,8 +104,8 @@ func (s *Sync) awaitRequests(ctx context.Context, timeout time.Duration, enough 
 	}
 }
 
-// unfinished reports whether another try of the sync could help: for one of the partitions, some groups were not read or some offsets were
-// not written.
+// unfinished reports whether the sync of group offsets is worth another try. It returns true if any partition in ps has groups that were
+// not read, or offsets that were not written.
 func (ps partSet) unfinished() bool {
 	unwritten := func(o groupreport.UnsyncedOffset) bool {
 		return o.Pending || o.State == DestinationUnavailable.String()
@@ -114,11 +118,11 @@ func (ps partSet) unfinished() bool {
 	return false
 }
 
-// awaitMarkers waits until the source has written all markers of the transactions that have committed by now. It returns false if it gives
-// up while markers are still missing.
+// awaitMarkers waits until the source has written all markers of the transactions that have committed by now. High watermarks that are read
+// afterwards then include those markers. It returns false if it gives up while markers are still missing.
 //
-// During a switch, awaitMarkers replaces the fixed pause markerWait, and usually costs one round trip. The switch has already waited for
-// the commits of the fronts' clients, but clients that bypass the fronts may still commit.
+// Outside a switch, Lockstep just sleeps for markerWait instead, whereas awaitMarkers usually costs one round trip. The switch has already
+// waited for the transactions that go through Lockstep, but clients that connect directly to the brokers may still commit.
 func (s *Sync) awaitMarkers(ctx context.Context) bool {
 	first, complete := s.src.committingTxns(ctx)
 	if !complete {
@@ -157,8 +161,9 @@ func (c *groupClient) committingTxns(ctx context.Context) (ids map[string]bool, 
 	return ids, complete
 }
 
-// releaseFenced allows all waiting offsets to be committed as soon as the records that their groups may have produced are mirrored. Unlike
-// release, it also waits for other instances' STOPPING partitions, because those instances are about to publish their progress.
+// releaseFenced is used while a switch is FENCED. It waits until the mirror has caught up with the source, and then allows all queued group
+// offsets to be committed. Unlike release, it also waits for other instances' STOPPING partitions, because those instances are about to
+// publish their progress.
 func (s *Sync) releaseFenced(ctx context.Context, x syncPass) {
 	if len(s.barrier.rounds) == 0 {
 		return
@@ -185,7 +190,8 @@ func (s *Sync) releaseFenced(ctx context.Context, x syncPass) {
 	}
 }
 
-// unreachable reports whether a partition's mirroring has ended below the high watermark that offsets wait for.
+// unreachable reports whether the mirror can never reach all of the source's high watermarks in n. That is the case if a partition's
+// mirroring has ended below its high watermark.
 func (n requiredEnds) unreachable(progress map[partkey.Key]CopyProgress) bool {
 	for k, end := range n {
 		switch r := progress[k]; {

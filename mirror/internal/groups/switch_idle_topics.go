@@ -6,9 +6,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 )
 
-// This file handles the topics that a switch has found idle and fully copied. Their partitions are still mirrored during the switch's last
-// sync of the groups, so their offsets are treated as in a regular sync. That is enough if both clusters have the same offsets afterwards.
-// Otherwise the topic needs the usual last sync of a failover, which uses the final log end and stores a report.
+// This file handles the topics that a switch has found idle and fully copied. To save time, the switch doesn't fail these topics over
+// before it moves the clients. Their group offsets are copied as during normal mirroring. If the two clusters then have the same offsets,
+// nothing more is needed. Otherwise the topic gets the usual last sync of a failover, which uses the final log end and stores its outcome
+// in the ledger.
 
 // UnsyncedTopics returns the topics in which a group's offset differs between the clusters. A switch can't treat these topics as idle.
 func (s *Sync) UnsyncedTopics() map[string]bool {
@@ -25,8 +26,9 @@ func (s *Sync) UnsyncedTopics() map[string]bool {
 	return topics
 }
 
-// finishIdleTopics ends the syncing of the request's idle topics whose offsets are in sync, and lists those topics in the request's result.
-// It returns the topics' partitions that have something to report or to store.
+// finishIdleTopics handles x.idleTopics, the topics that a switch has found idle and fully copied. If all group offsets of such a topic are
+// in sync, it stops syncing the topic, and lists it in x.result. It returns one partition of each such topic, to carry the topic's report,
+// and also the partitions with an unsaved ledger note.
 func (s *Sync) finishIdleTopics(x *lastSyncRequest) partSet {
 	synced := s.syncedTopics(x.idleTopics)
 	reporting := partSet{}
@@ -65,8 +67,8 @@ func (s *Sync) syncedTopics(topics map[string]bool) map[string]bool {
 	if len(topics) == 0 {
 		return nil
 	}
-	// If zero_loss protects transactions, its journal of transaction outcomes has the offsets that the transactions have committed. The
-	// groups must have these offsets after the switch.
+	// With zero_loss, Lockstep keeps a journal of the transactions that have committed, including the group offsets that they committed.
+	// The groups must have these offsets after the switch.
 	if s.journal != nil {
 		for _, o := range s.journal.Committed() {
 			g := s.groups[o.Group]
@@ -75,7 +77,8 @@ func (s *Sync) syncedTopics(topics map[string]bool) map[string]bool {
 				continue // This instance doesn't own the partition, or the mirror doesn't select the group.
 			}
 			if g == nil || g.entry(p) == nil || g.entry(p).src.At < o.Offset {
-				// src, the newest offset that is ready to be copied, is missing or lower. The group would process the same input again.
+				// The offset that is ready to be copied is missing, or lower than the offset that the transaction committed. The group
+				// would process the same input again.
 				delete(topics, o.Topic)
 			}
 		}

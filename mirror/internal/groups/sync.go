@@ -60,7 +60,8 @@ type Options struct {
 	SourceNotes func(context.Context) (ledger.Notes, error)
 	// MirroredBack queries the source for the partitions that the source mirrors from the destination.
 	MirroredBack func(context.Context) (func(partkey.Key) bool, error)
-	// FailedBack is like MirroredBack, but omits the partitions that a planned switch has moved with all their records.
+	// FailedBack queries the source for the partitions that a failback may have truncated there. These are the partitions of MirroredBack,
+	// except those that a planned switch has moved. A planned switch copies all records first, so it leaves nothing to truncate.
 	FailedBack func(context.Context) (func(partkey.Key) bool, error)
 	// Warn replaces the warnings that status shows.
 	Warn func([]Warning)
@@ -69,14 +70,16 @@ type Options struct {
 	// MovedGroups returns the sorted names of the groups that another mirror's switch has moved away from the source. It includes the
 	// groups that such a switch is moving now, while it makes their requests wait.
 	MovedGroups func() []string
-	// SourceLost reports whether an operator has declared the source lost, and the source has not responded during the failover either.
+	// SourceLost reports whether two things are true: an operator has declared the source lost, and the source has not responded during the
+	// failover.
 	SourceLost func() bool
 	// Versions returns the version of the ledger, and a number that changes whenever the end of any of this instance's partitions moves.
 	Versions func() (_ LedgerVersion, moves uint64)
 }
 
-// PartitionView is the mirror's current description of one partition, as input for the sync of group offsets. It holds the start and end of
-// the partition's copy, or the reason why the partition's groups can't be synced now. For a STOPPED partition it holds both.
+// PartitionView is the mirror's current description of one partition, as input for the sync of group offsets. Bounds holds the start and
+// end of the partition's copy. If the partition's groups can't be synced now, Why holds the reason instead. Only a STOPPED partition has
+// both fields set.
 type PartitionView struct {
 	Bounds Bounds
 	Why    Reason
@@ -97,11 +100,14 @@ type Sync struct {
 	movedGroups atomic.Pointer[[]string] // the result of Options.MovedGroups before the current sync cycle
 	writing     ctxsync.Lock             // a lock that is held while offsets are committed or deleted
 	active      active.Set[*Partition]   // the partitions that have work to do; see idle.go
-	hasGroups   atomic.Bool              // the source has selected groups, so other instances need this instance's copy progress
+	// hasGroups is set if the source has any group whose offsets are to be copied. Only then does this instance publish how far it has
+	// mirrored, which other instances need for copying offsets.
+	hasGroups atomic.Bool
 
 	// These fields belong to the goroutine that runs the sync cycles.
-	cycles        int32 // the number of the current sync cycle, counted from 1
-	safeTimeSweep int32 // the value of plan.done at the last call of updateSafeTime
+	cycles int32 // the number of the current sync cycle, counted from 1
+	// the sync cycle in which the last complete read of all groups began, as of the previous call of updateSafeTime
+	safeTimeSweep int32
 	plan          readSchedule
 	barrier       commitBarrier
 	ready         bool // at least one partition was mirrored at the last call of updatePartitions
@@ -111,11 +117,12 @@ type Sync struct {
 	ahead         map[string]bool // groups whose offsets on the destination may be ahead of the source's
 	pendingRounds []pendingRound
 
-	auditDue             time.Time // when deactivateIdle next checks the inactive partitions
-	rechecked            time.Time // when recheck last picked groups to compare
-	copiesDue            time.Time // the earliest time for the next regular write of the notes about copied offsets
-	loadCopiesDue        time.Time // when loadCopies runs next; zero unless a mirrored partition waits for that
-	sourceLedgerFailures int       // consecutive failures to read the source's ledger; see sourceLedgerTries
+	auditDue  time.Time // when deactivateIdle next checks the inactive partitions
+	rechecked time.Time // when recheck last picked groups to compare
+	copiesDue time.Time // the earliest time for the next regular write of the notes about copied offsets
+	// when to read from the ledger which group offsets Lockstep has copied; zero if all mirrored partitions have that information
+	loadCopiesDue        time.Time
+	sourceLedgerFailures int // consecutive failures to read the source's ledger; see sourceLedgerTries
 
 	// Only the goroutine that runs the sync cycles changes these fields, under mu. Other goroutines read them under mu.
 	mu      sync.Mutex
@@ -126,14 +133,16 @@ type Sync struct {
 	health  syncHealth
 
 	// Any goroutine may change these fields, under mu.
-	hints               map[string]commitHint
-	waiting             []*lastSyncRequest
-	expected            expectedFailovers
-	unconfirmedAttempts []seatnote.Attempt // the switch attempts in which a seat's commit got no response; see saveUnconfirmedCommits
+	hints    map[string]commitHint
+	waiting  []*lastSyncRequest
+	expected expectedFailovers
+	// unconfirmedAttempts holds the switch attempts in which Lockstep committed offsets with a seat's member id, and got no response. Such
+	// a commit may still be applied, so saveUnconfirmedCommits stores the attempts in the ledger.
+	unconfirmedAttempts []seatnote.Attempt
 	cancel              context.CancelFunc // cancels the running sync cycle
 }
 
-// New returns a Sync that has not connected yet. It must be called before the Run method of o.Clients.
+// New returns a Sync that has not connected yet. New registers the Sync with o.Clients, so call New before o.Clients.Run.
 func New(o Options) *Sync {
 	s := &Sync{
 		o:         o,
@@ -235,20 +244,23 @@ func (s *Sync) Run(ctx context.Context) error {
 // syncPass holds the parameters of one run of reading group offsets from the source and committing them on the destination. It selects the
 // partitions and groups, and says whether an operator or a switch has requested the run.
 type syncPass struct {
-	scope     func(*Partition) bool // selects the partitions whose offsets may be written
-	only      []string              // the groups, or empty for all
-	Overrides                       // Force also writes the offsets that still wait for records to be mirrored
+	scope func(*Partition) bool // selects the partitions whose offsets may be written
+	only  []string              // the groups, or empty for all
+	// Overrides holds the operator's options. With the option Force, offsets are written without waiting for the mirror to catch up.
+	Overrides
 	// fenced marks the last sync of a switch.
-	fenced     bool
-	idleTopics map[string]bool // a switch's idle topics, which the pass covers although they are still mirrored
-	listed     bool            // the pass has already listed the destination's groups
+	fenced bool
+	// topics that a switch has found idle and fully copied; the pass covers them in addition to the partitions that are failing over
+	idleTopics map[string]bool
+	listed     bool // the pass has already listed the destination's groups
 }
 
 func (x syncPass) covers(group string) bool {
 	return len(x.only) == 0 || slices.Contains(x.only, group)
 }
 
-// acceptsCommits reports whether the pass uses the source's commits for a partition.
+// acceptsCommits reports whether this run of the sync takes new group offsets for a partition from the source. It doesn't if the source's
+// topic was replaced, or if the partition has failed over and the run doesn't select it.
 func (x syncPass) acceptsCommits(p *Partition) bool {
 	return !p.bounds.Replaced && (!p.lastSyncDone || x.scope(p))
 }
@@ -256,7 +268,7 @@ func (x syncPass) acceptsCommits(p *Partition) bool {
 func isMirrored(p *Partition) bool { return p.reason == 0 }
 
 // cycle runs one iteration of the sync loop. It reads the source's groups that are due, or all groups if whole is set. Then it commits
-// offsets on the destination. An offset is committed only once the records that its group may have produced are mirrored.
+// offsets on the destination. An offset is committed only once the mirror has all records that the source had when the offset was read.
 func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	s.cycles++
 	x := syncPass{scope: isMirrored}
@@ -360,8 +372,8 @@ func (s *Sync) updatePartitions() (ready, truncated bool) {
 	return s.ready, truncated
 }
 
-// prune removes the groups' entries for partitions that were dropped. If truncated is set, it also queues all groups for a comparison with
-// the destination. The caller must hold mu.
+// prune removes the groups' entries for the partitions that this instance no longer mirrors. The caller sets truncated if a partition's
+// copy has just been truncated. prune then also queues all groups for a comparison with the destination. The caller must hold mu.
 func (s *Sync) prune(truncated bool) {
 	if !s.dropped && !truncated {
 		return
@@ -392,8 +404,8 @@ func (s *Sync) drop(p *Partition) {
 	p.activeSlot.Remove()
 }
 
-// dropOthers forgets the partitions that are missing from views, which must list all of this instance's partitions. The caller must hold
-// mu.
+// dropOthers discards the state of each partition that this instance no longer mirrors. The given map must contain all partitions that the
+// instance does mirror. The caller must hold mu.
 func (s *Sync) dropOthers(views map[partkey.Key]PartitionView) {
 	for t, ps := range s.topics {
 		for i, p := range ps {
@@ -407,8 +419,9 @@ func (s *Sync) dropOthers(views map[partkey.Key]PartitionView) {
 	}
 }
 
-// invalidateSource discards the offsets that were read from the source before the partitions' failover. Clients may have moved or deleted
-// their groups since. If the source is lost before it is read again, the old offsets must not be written back. The caller must hold mu.
+// invalidateSource is called when failed-over partitions are mirrored again. It discards the group offsets that were read from the source
+// before the failover, because clients may have changed or deleted them since. Otherwise, if the source were lost now, the next failover
+// would write those old offsets to the destination. The caller must hold mu.
 func (s *Sync) invalidateSource(parts partSet) {
 	if len(parts) == 0 {
 		return
@@ -483,14 +496,15 @@ func (s *Sync) group(name string) *groupState {
 	return g
 }
 
-// queueCompare makes the current or the next sync cycle compare all of a group's unsettled offsets with the destination.
+// queueCompare makes the current or the next sync cycle compare a group's offsets with the destination's, except those that are known to
+// match.
 func (s *Sync) queueCompare(g *groupState) {
 	g.forceCompare = true
 	s.toCompare[g.name] = true
 }
 
-// groupsToCompare returns the groups to compare with the destination now. It removes the groups that have nothing left to wait for from
-// s.toCompare.
+// groupsToCompare returns the groups in s.toCompare that must be compared with the destination now. A group that may need a comparison
+// later stays in s.toCompare too. All other groups are removed from that set.
 func (s *Sync) groupsToCompare() (todo []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// A group that has moved with another mirror of the same source belongs to the destination, even if it reads this mirror's topics. Its
-// offsets on the source are out of date from then on, and will expire. So the group's offsets are not copied, compared or deleted.
+// currentMovedGroups returns the groups that the switch of another wave or mirror has moved from this source to the destination. Such a
+// group may also read this mirror's topics. But its offsets on the source are out of date from then on, and will expire. So they are not
+// copied, compared or deleted.
 
 func (s *Sync) currentMovedGroups() []string {
 	if s.o.MovedGroups == nil {
@@ -25,9 +26,9 @@ func sortedContains(sorted []string, name string) bool {
 	return found
 }
 
-// forgetMovedGroups forgets the groups that have moved to the destination with another mirror. It also schedules a read of all the source's
-// groups, to find groups that have moved back. That read is costly, so forgetMovedGroups acts only if the set of moved groups has changed
-// since the last call.
+// forgetMovedGroups stops syncing the groups that the switch of another wave or mirror has moved to the destination. It also schedules a
+// read of all the source's groups, to find groups that have moved back. That read is costly, so forgetMovedGroups acts only if the set of
+// moved groups has changed since the last call.
 func (s *Sync) forgetMovedGroups() {
 	now := s.currentMovedGroups()
 	was := s.movedGroups.Load()
@@ -47,7 +48,9 @@ func (s *Sync) forgetMovedGroups() {
 			for i := range g.entries {
 				s.unmarkCopy(&g.entries[i])
 			}
-			g.entries = nil // The entries are cleared, because a batch of waiting offsets may still refer to the group.
+			// The queue of offsets that are not copied yet may still point to g. Without entries, those offsets are ignored when they leave
+			// the queue.
+			g.entries = nil
 		}
 		delete(s.groups, name)
 		delete(s.plan.watched, name)
@@ -57,7 +60,8 @@ func (s *Sync) forgetMovedGroups() {
 	s.plan.sort()
 }
 
-// withoutMovedGroups removes the jobs of the groups that have moved with another mirror. The caller must hold s.writing.
+// withoutMovedGroups filters a list of planned commits and deletions. It drops those of the groups that the switch of another wave or
+// mirror has moved to the destination. The caller must hold s.writing.
 func (s *Sync) withoutMovedGroups(jobs []commitJob) []commitJob {
 	moved := s.currentMovedGroups()
 	return slices.DeleteFunc(jobs, func(j commitJob) bool { return sortedContains(moved, j.g.name) })

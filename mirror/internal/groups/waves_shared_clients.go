@@ -79,8 +79,8 @@ type smallFetch struct {
 	results map[string]fetchResult // shared with the other waves and includes their groups, so it must not be changed
 }
 
-// fetchResult is one group's part of an OffsetFetch response: its offsets or its error. It passes the outcome of a merged request back to
-// the wave that needs the group.
+// fetchResult is one group's part of an OffsetFetch response: its offsets or its error. Several waves can share one OffsetFetch request,
+// and each wave then picks the results of its own groups.
 type fetchResult struct {
 	topics []kmsg.OffsetFetchResponseGroupTopic
 	err    error

@@ -24,9 +24,12 @@ type TxnJournal interface {
 
 var errPending = errors.New("a transaction that moves its offsets has no outcome on the destination yet")
 
-// readDecided fetches groups' offsets from the source. It withholds an offset while the outcome of its transaction is missing from the
-// zero-loss journal, which decides what a failover keeps (Z14). The check is skipped while a planned switch is FENCED, because the source
-// is then running and every transaction marker will arrive. readCtx limits only the requests to the source.
+// readDecided fetches groups' offsets from the source, and passes them to take. With zero_loss, a failover keeps a transaction only if its
+// outcome is stored on the destination. So if a group's offsets may come from a transaction whose outcome is not stored yet, take gets an
+// error instead (Z14).
+//
+// The check is skipped while a planned switch is FENCED, because the source is then running and every transaction marker will arrive.
+// readCtx limits only the requests to the source.
 func (s *Sync) readDecided(
 	ctx, readCtx context.Context,
 	names []string,
@@ -63,9 +66,10 @@ func (s *Sync) readDecided(
 // UseJournal makes the Sync consult the zero-loss journal. It must be called before Run.
 func (s *Sync) UseJournal(o TxnJournal) { s.journal = o }
 
-// applyJournalOffsets raises group offsets in the partitions that are being failed over. The new values come from the last transactions
-// whose commits zero_loss has stored in its journal. These offsets need not wait for the transactions' records to be mirrored, because the
-// failover itself appends those records.
+// applyJournalOffsets raises group offsets in the partitions that are being failed over. With zero_loss, Lockstep keeps a journal of
+// committed transactions on the destination. A failover completes those transactions, so the groups must get the offsets that the
+// transactions committed. These offsets need not wait for the mirror to catch up, because the failover itself appends the transactions'
+// records to the copy.
 func (s *Sync) applyJournalOffsets(parts partSet) {
 	if s.journal == nil {
 		return
@@ -85,7 +89,9 @@ func (s *Sync) applyJournalOffsets(parts partSet) {
 		if e := s.group(o.Group).add(p, s.cycles, s.now()); e.src.At < o.Offset {
 			c := sourceCommit{Offset: Offset{o.Offset, -1}, meta: metaHash(&o.Metadata), text: &o.Metadata}
 			if e.read.At <= o.Offset || !e.blocked {
-				e.read = c // The commit that was last read is kept only if it is higher and still waits at the commit barrier.
+				// The journal's offset replaces the commit that was last read from the source. The exception is a commit that is higher
+				// than the journal's offset and still waits for the mirror to catch up.
+				e.read = c
 			}
 			e.sourceRead = true
 			e.outdated = false

@@ -78,8 +78,9 @@ func (t *Acquirer) Begin(ctx context.Context, n int32) {
 	})
 }
 
-// Cancel cancels the attempts to acquire the ledger partitions for which gone returns true, and waits for the attempts to end. Otherwise a
-// delayed attempt would fence the instance that gets the ledger partition next.
+// Cancel cancels the attempts to acquire some ledger partitions, and waits for the attempts to end. The function gone selects the
+// partitions. Acquiring a partition fences its current writer. So an attempt that went on could fence the instance that gets the partition
+// next.
 func (t *Acquirer) Cancel(gone func(n int32) bool) {
 	t.mu.Lock()
 	var all []*acquisition

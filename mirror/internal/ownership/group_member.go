@@ -42,15 +42,19 @@ type MemberOptions struct {
 	InstanceID string
 	// Guest keeps the instance out of the group, so that it owns nothing.
 	Guest bool
-	// Release is called before ledger partitions go to another instance, and at the end of Run. Release must end the mirroring of the
-	// partitions that belong to these ledger partitions, and write their last checkpoints. The group waits for Release, whose ctx lasts one
-	// session timeout. Release is not called for ledger partitions that are already lost.
+	// Release is called before ledger partitions go to another instance, and at the end of Run. An instance mirrors the partitions whose
+	// states are stored in its ledger partitions. Release must end that mirroring, and write the last checkpoints. The group waits for
+	// Release, whose ctx lasts one session timeout. Release is not called for ledger partitions that the instance has already ceased to
+	// own.
 	Release func(ctx context.Context, partitions []int32)
 	// Topic returns the name of the ledger topic. If Topic is nil, the member looks the name up on the destination before each new
 	// membership, which costs a login.
 	Topic func() string
-	// Urgent is nil unless clients must wait while no instance mirrors a partition (zeroloss_eviction.go). The function reports whether
-	// this instance can read the ledger. If it can, it would notice that another instance has taken its partitions over.
+	// Urgent is set if producers wait while a partition is not being mirrored, as with zero_loss. The members then evict dead instances
+	// quickly (zeroloss_eviction.go).
+	//
+	// The function reports whether this instance can read the ledger, and so would notice that another instance has taken over. While it
+	// returns true, the member keeps its partitions longer without a successful heartbeat.
 	Urgent func() (reads bool)
 
 	group string // for tests
@@ -81,7 +85,7 @@ type GroupMember struct {
 
 	// The following fields are used by zeroloss_eviction.go.
 	awake         time.Time // when the process was last seen running
-	watched       bool      // whether another member watches this member's signs of life, and so could evict it
+	watched       bool      // whether another member is running that would evict this member for falling silent
 	allowedMisses int
 	evictedAt     time.Time
 }
@@ -114,7 +118,9 @@ func NewGroupMember(o MemberOptions) (*GroupMember, error) {
 func (w *GroupMember) Owned() []int32 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.notifyIfChanged() // Update w.owned first, so that Changes fires for any later difference from this result.
+	// Bring w.owned up to date first. Later changes are detected by comparison with w.owned, so it must equal the result that the caller
+	// gets.
+	w.notifyIfChanged()
 	return slices.Clone(w.owned)
 }
 
@@ -141,9 +147,11 @@ func (w *GroupMember) Deadline() time.Time {
 	return w.deadline()
 }
 
-// Fenced reports to the member that Kafka has fenced a write to ledger partition n. The partition counts as owned again only after a later
-// heartbeat has succeeded. Such a heartbeat shows that the partition was not reassigned. The fencing then came from a transaction timeout,
-// or from a former writer's last attempt to acquire the partition.
+// Fenced must be called when Kafka has fenced a write to ledger partition n. The partition then counts as not owned until a later heartbeat
+// has succeeded.
+//
+// Such a heartbeat shows that the partition was not reassigned. In that case the fencing had another cause: a transaction timeout, or a
+// delayed request from the partition's former writer.
 func (w *GroupMember) Fenced(n int32) {
 	w.mu.Lock()
 	w.fenced[n] = time.Now()
@@ -354,7 +362,9 @@ func (w *GroupMember) revoke(ctx context.Context, ps []int32) {
 	owned := w.ownedNow()
 	var release []int32
 	for _, n := range ps {
-		w.revoking[n] = true // This includes fenced partitions, because a heartbeat may confirm them again during the release.
+		// Mark even a partition that doesn't count as owned now because Kafka has fenced a write to it. A successful heartbeat during
+		// w.o.Release would make it count as owned again.
+		w.revoking[n] = true
 		if slices.Contains(owned, n) {
 			release = append(release, n)
 		}
@@ -380,7 +390,8 @@ func (w *GroupMember) lose(ps []int32) {
 	w.notifyIfChanged()
 }
 
-// HandsOver reports whether ledger partition n is about to go to another instance.
+// HandsOver reports whether the consumer group is revoking partition n of the ledger topic from this instance, in order to assign it to
+// another instance.
 func (w *GroupMember) HandsOver(n int32) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -420,13 +431,15 @@ func (w *GroupMember) handleGroupError(err error) {
 	}
 }
 
-// maxReplaced limits how many times in a row the instance joins again after FENCED_INSTANCE_ID. It joins again only if its membership was
-// younger than the session timeout.
+// maxReplaced limits how many times in a row the instance joins the group again after FENCED_INSTANCE_ID. The error may come from the
+// instance's own delayed join, but if it keeps coming, another instance has the same id.
 const maxReplaced = 2
 
 // handleFencedInstance handles FENCED_INSTANCE_ID, which means that a later join has used the same instance.id. That join may be this
 // instance's own: a hanging coordinator can process an abandoned join, or the join of a killed process, after the current join. So a member
-// that is younger than one session timeout joins again. If two running instances have the same id, the older instance exits.
+// that joined less than one session timeout ago joins again.
+//
+// If the member joined earlier, the later join is taken to come from another running instance with the same id. This instance then exits.
 func (w *GroupMember) handleFencedInstance(err error) {
 	w.mu.Lock()
 	if !w.firstConfirmed.IsZero() && time.Since(w.firstConfirmed) > w.o.SessionTimeout {

@@ -43,7 +43,7 @@ func (w *GroupMember) heartbeat(ctx context.Context, cl *kgo.Client) {
 	if member == "" || generation < 0 {
 		return
 	}
-	// The timeout is short, so that a hanging request doesn't long delay the check whether the membership has expired.
+	// The timeout is short, because the caller can't check whether the membership has expired while this request hangs.
 	ctx, cancel := context.WithTimeout(ctx, w.o.SessionTimeout/4)
 	defer cancel()
 	req := kmsg.NewPtrHeartbeatRequest()
@@ -71,7 +71,8 @@ func (w *GroupMember) heartbeat(ctx context.Context, cl *kgo.Client) {
 			}
 		}
 		w.confirm(sent)
-	case errors.Is(err, kerr.RebalanceInProgress): // During a rebalance, the member keeps its partitions until it gives them up.
+	case errors.Is(err, kerr.RebalanceInProgress):
+		// This error confirms the membership too, because a member keeps its partitions during a cooperative rebalance.
 		w.confirm(sent)
 	default: // The Kafka client gets the same error, and reports the lost partitions.
 		w.log.Debug("heartbeat refused", "group", w.o.group, "err", err)

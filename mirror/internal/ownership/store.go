@@ -29,7 +29,8 @@ type Store struct {
 	// Healthy reports whether the consumer group has recently confirmed this instance ([GroupMember.Healthy]). While it returns false, the
 	// store owns nothing. Set Healthy and Fenced before the first use.
 	Healthy func() bool
-	// Fenced is called after a fenced ledger partition has been dropped.
+	// Fenced is called when Kafka has fenced this instance as the writer of ledger partition n. By then, the store no longer counts n as
+	// owned.
 	Fenced func(n int32)
 
 	mu           sync.Mutex
@@ -46,7 +47,8 @@ func NewStore(v *ledger.View, w Writer) *Store {
 	}
 }
 
-// Acquire acquires a ledger partition that the group has assigned to this instance.
+// Acquire makes this instance the writer of ledger partition n, and fences the former writer. The instances' consumer group must have
+// assigned n to this instance.
 func (o *Store) Acquire(ctx context.Context, n int32) error {
 	if o.Has(n) {
 		return nil
@@ -81,8 +83,8 @@ func (o *Store) checkHealthy() error {
 	return nil
 }
 
-// Fence drops a ledger partition that another instance now writes. Only Acquire brings the partition back, after the group has confirmed
-// the assignment.
+// Fence marks ledger partition n as no longer owned, because another instance now writes it. To own n again, the instance must call
+// Acquire, after the instances' consumer group has confirmed the assignment.
 func (o *Store) Fence(n int32) {
 	o.mu.Lock()
 	had := o.parts[n]
@@ -96,8 +98,11 @@ func (o *Store) Fence(n int32) {
 	}
 }
 
-// Lost returns the ledger partitions that were fenced, or are missing from owns. The partitions that this instance mirrors for them may
-// still be running. That mirroring must end before the next Acquire, because its state in memory is stale.
+// Lost returns the ledger partitions that this instance has acquired but no longer owns. Either Kafka has fenced the instance, or they are
+// not in the current assignment, which the caller passes as owns.
+//
+// The instance may still be mirroring the partitions whose states are stored there. That mirroring must end before the next Acquire,
+// because its state in memory is stale.
 func (o *Store) Lost(owns []int32) map[int32]bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -121,7 +126,8 @@ func (o *Store) Forget(lps map[int32]bool) {
 	}
 }
 
-// MarkEnded declares that this instance no longer mirrors any partition that belongs to these ledger partitions.
+// MarkEnded declares that this instance has ceased to mirror all partitions whose states are stored in the given ledger partitions. These
+// ledger partitions may then be acquired again.
 func (o *Store) MarkEnded(lps map[int32]bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -132,8 +138,8 @@ func (o *Store) MarkEnded(lps map[int32]bool) {
 	}
 }
 
-// Has reports whether this instance may write to a ledger partition. The partition must be acquired and not fenced, and the group must have
-// confirmed this instance recently.
+// Has reports whether this instance may write to a ledger partition. The instance must have acquired the partition, and Kafka must not have
+// fenced the instance since. A heartbeat to the instances' consumer group must also have succeeded recently.
 func (o *Store) Has(n int32) bool {
 	if !o.Healthy() {
 		return false
@@ -185,9 +191,9 @@ func (o *Store) ClientLocation(mirror string) ledger.ClientLocation {
 	return o.view.ClientLocation(mirror)
 }
 
-// Put writes a partition's state to the ledger. If an earlier write has failed, Put first acquires the ledger partition anew, which reveals
-// whether that write has landed. If that write has landed, Put returns [ledger.ErrConflict], and the caller must redo its change on the
-// newest state.
+// Put writes a partition's state to the ledger. An earlier write that returned an error may still have been stored. So after such an error,
+// Put first renews the transactional producer, which settles the outcome of that write. If the write was stored, Put returns
+// [ledger.ErrConflict], and the caller must redo its change on the newest state.
 func (o *Store) Put(ctx context.Context, r *ledger.PartitionState) error {
 	return o.PutWithNotes(ctx, r)
 }

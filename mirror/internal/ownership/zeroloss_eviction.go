@@ -64,8 +64,11 @@ type peerState struct {
 	evicted bool // a LeaveGroup request for the member has been sent
 }
 
-// countMisses updates the table with the members' signs of life (beats). The beats must have been read after a successful beat of this
-// member, whose id is self. countMisses returns the other members that have missed too many beats.
+// countMisses updates the table with beats, the latest signs of life of the instances in the consumer group. It returns the other members
+// that have missed too many beats.
+//
+// self is this instance's member id. Call countMisses only after this instance's own beat has succeeded, so that a stalled coordinator
+// causes no eviction.
 func (all peerTable) countMisses(self string, beats []beat) (silent []string) {
 	newest := map[string]beat{}
 	for _, b := range beats {
@@ -89,8 +92,8 @@ func (all peerTable) countMisses(self string, beats []beat) (silent []string) {
 	return silent
 }
 
-// grantGrace gives the other members extra time to find the coordinator again. It is called after this member's own sign of life (beat) has
-// failed or was delayed.
+// grantGrace lets the other members miss more signs of life (beats) before this member evicts them. It is called when this member's own
+// beat has failed or was delayed. The coordinator may then have moved, and the other members need time to find it too.
 func (all peerTable) grantGrace() {
 	for _, s := range all {
 		s.missed = -minAllowedMisses
@@ -131,7 +134,8 @@ func (w *GroupMember) runBeats(ctx context.Context, cl *kgo.Client, topic string
 	}
 }
 
-// wasSuspended reports whether the process has not run for so long that another member may have evicted it. The caller must hold w.mu.
+// wasSuspended reports whether the process was paused, and the pause was long enough for another member to evict this one. The caller must
+// hold w.mu.
 func (w *GroupMember) wasSuspended() bool {
 	return w.watched && max(time.Since(w.awake), time.Since(w.awake.Round(0))) >= time.Duration(w.currentAllowedMisses())*beatInterval
 }
@@ -141,8 +145,8 @@ func (w *GroupMember) sendBeats(ctx context.Context, due <-chan struct{}, member
 	versions.SetMaxKeyVersion(int16(kmsg.OffsetCommit), 8)
 	versions.SetMaxKeyVersion(int16(kmsg.OffsetFetch), 7)
 	versions.SetMaxKeyVersion(int16(kmsg.FindCoordinator), 3)
-	// The signs of life (beats) are offset commits, and use separate clients. Otherwise a commit that waits for replicas would block the
-	// connection of the heartbeats.
+	// The offset commits that serve as signs of life don't use the group member's Kafka client. A commit may wait for replicas, and would
+	// block the group's Heartbeat requests on the same connection.
 	var clients [2]*kgo.Client
 	for i := range clients {
 		opts := append(slices.Clone(w.o.Client), kgo.ClientID(clientid.Owner), kgo.MaxVersions(versions), kgo.RequestRetries(0))
@@ -188,7 +192,8 @@ func (w *GroupMember) sendBeats(ctx context.Context, due <-chan struct{}, member
 	}
 }
 
-// evict removes members from the group. Most of these members have already left by themselves.
+// evict removes silent instances from the instances' consumer group, given their member ids. An instance that has left the group by itself
+// falls silent too. So most of the ids are already unknown to the coordinator, which is harmless.
 func (w *GroupMember) evict(ctx context.Context, b *beatClient, others peerTable, members []string) error {
 	if len(members) == 0 {
 		return nil
@@ -232,7 +237,7 @@ func (b *beatClient) whileCoordinator(ctx context.Context) (context.Context, con
 	var asking sync.WaitGroup
 	asking.Go(func() {
 		for pause := lateAfter; backoff.Sleep(ctx, pause); pause = beatInterval {
-			// The lookup has its own timeout, because it may go to the unresponsive broker.
+			// The lookup has its own timeout, because it may be sent to the old coordinator, which is not responding.
 			limit, done := context.WithTimeout(ctx, lateAfter)
 			node, err := b.lookUp(limit, b.lookupClient)
 			done()
@@ -325,8 +330,9 @@ func (b *beatClient) store(ctx context.Context, own beat, generation, partition 
 	return err
 }
 
-// urgentOptions returns the additional options for the member's Kafka client when clients wait for a partition to be mirrored. With these
-// options, the member notices a rebalance at once, and outlasts the election of a new coordinator.
+// urgentOptions returns additional options for the Kafka client with which the instance joins the instances' consumer group. They are for
+// zero_loss, where producers wait while no instance mirrors a partition. With these options, the instance notices a rebalance at once, and
+// outlasts the election of a new coordinator.
 func (w *GroupMember) urgentOptions() []kgo.Opt {
 	session := w.o.SessionTimeout
 	return []kgo.Opt{

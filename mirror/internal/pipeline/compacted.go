@@ -12,13 +12,16 @@ import (
 // place of a visible one (H1). The partition's ledger entry then describes a second log. The pipeline writes to the second log as usual.
 // Clients keep seeing the old log until the partition's goroutine replaces the old log with the second log.
 
-// compactionState is the part of a partition's mirroring state that only compacted topics need. It tracks whether tombstones may have been
-// missed, whether another writer's records await inspection, and the progress of rewriting the log.
+// compactionState is the part of a partition's mirroring state that only compacted topics need. It tracks whether the mirror may have
+// missed tombstones. It also tracks the progress of writing the log a second time, which is needed when compaction could delete mirrored
+// records in favour of hidden ones.
 type compactionState struct {
-	deleteRetention     time.Duration // the source's delete.retention.ms
-	caughtUpAt          time.Time     // caughtUpAt is when this log last caught up with the source, and so had received every tombstone (M26).
-	caughtUpBeforeStart time.Time     // caughtUpBeforeStart is when this or a former owner had last caught up, as passed to the last Start.
-	// uninspected is a range that another writer has filled. No batch is sent until the partition's goroutine has inspected the range.
+	deleteRetention time.Duration // the source's delete.retention.ms
+	caughtUpAt      time.Time     // caughtUpAt is when this log last caught up with the source, and so had received every tombstone (M26).
+	// caughtUpBeforeStart is when the copy had last caught up with the source before mirroring resumed, possibly on another instance.
+	caughtUpBeforeStart time.Time
+	// uninspected is a range of offsets that somebody other than the mirror has written. Compaction could keep those records and delete
+	// mirrored ones with the same keys. So no batch is sent until the partition's goroutine has checked the range.
 	uninspected *ForeignRange
 
 	// visibleTail is the end of the old log, which clients see while the partition is rebuilt in a second log.
@@ -27,11 +30,11 @@ type compactionState struct {
 	replacingLog bool      // replacingLog is set while the rebuilt log replaces the old log. No batch is sent meanwhile.
 }
 
-// ReportForeignRange reports that dst, the destination's leader, has records at the broker's offsets [from, to), after the last mirrored
-// batch. If the partition is compacted, the partition's goroutine is woken to inspect the range.
+// ReportForeignRange reports that somebody other than the mirror has written records after the last mirrored batch. They lie at the offsets
+// [from, to) of dst, the destination's leader. If the partition is compacted, the partition's goroutine is woken to inspect the range.
 //
-// The range is ignored if the pipeline has written since the range was found, because the range may then contain the pipeline's own
-// batches. The response to that write reveals another writer's records anyway.
+// If the pipeline has sent a batch since the range was found, the report is ignored, because the range may contain that batch. Nothing is
+// missed that way: after foreign records, the batch's Produce response has a higher base offset than expected.
 func (p *Pipeline) ReportForeignRange(dst conns.Leader, from, to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -55,14 +58,16 @@ func (p *Pipeline) ReportForeignRange(dst conns.Leader, from, to int64) {
 // rebuilding reports whether a second copy of the compacted partition is being written. mu is held.
 func (p *Pipeline) rebuilding() bool { return p.rec != nil && p.rec.Shadow != nil }
 
-// visibleTailKnown reports whether the pipeline has the end offset of the old log, which clients see while a compacted partition is
-// rebuilt. An end offset from before the old log's last truncation doesn't count. mu is held.
+// visibleTailKnown reports whether the pipeline knows the end offset that clients see while a compacted partition is written a second time.
+// Until the second copy is complete, clients read the first copy. An offset from before the first copy's last truncation doesn't count. mu
+// is held.
 func (p *Pipeline) visibleTailKnown() bool {
 	o := p.rec.Log.Open()
 	return p.visibleTail.Known && p.visibleTail.Gen == o.Gen && p.visibleTail.Position == o.VStart
 }
 
-// replaceDue reports whether the rebuilt copy of a compacted partition is far enough to replace the log that clients see. mu is held.
+// replaceDue applies while a compacted partition is written a second time, and clients still read the first copy. It reports whether the
+// second copy has caught up enough to replace the first. mu is held.
 func (p *Pipeline) replaceDue() bool {
 	if !p.rebuilding() || !p.visibleTailKnown() {
 		return false // No rebuild is under way, or the end of the log that clients see is not known yet.
@@ -70,8 +75,9 @@ func (p *Pipeline) replaceDue() bool {
 	if !p.rec.Shadow.Due(p.tail.Position, p.stats.SourceEnd) {
 		return false // The rebuilt copy has reached neither its Target, the offset at which it is complete, nor the source's end.
 	}
-	// Target is the offset at which the rebuilt copy is complete. A copy that ends below Target replaces the old log only if the source has
-	// lost records. The source is checked for such a loss at most once a second.
+	// The new copy is complete at the offset Target, and can then replace the old copy. A new copy that ends below Target can do so only if
+	// the source has lost records. Returning true makes the partition's goroutine check for such a loss, so in that case true is returned
+	// at most once a second.
 	return p.tail.Position >= p.rec.Shadow.Target || time.Since(p.comparedAt) >= time.Second
 }
 
@@ -92,8 +98,8 @@ func (p *Pipeline) SuspendWrites() (release func()) {
 	}
 }
 
-// warnIfSlowCopy warns if a compacted partition took longer to catch up for the first time than the source keeps tombstones. A record that
-// was copied early may have had a tombstone that the mirror never fetched (M26). mu is held.
+// warnIfSlowCopy logs a warning if the initial copy of a compacted partition took longer than the source's delete.retention.ms. The source
+// may then have removed a tombstone before the mirror fetched it, so that a deleted record remains in the copy (M26). mu is held.
 func (p *Pipeline) warnIfSlowCopy() {
 	began := p.rec.CopyFrom
 	if !p.compacted || began.IsZero() {

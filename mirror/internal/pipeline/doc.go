@@ -1,13 +1,14 @@
 // Package pipeline is the mirror's hot path. It fetches a partition's batches from the source, stamps them with their source offsets, and
-// appends them to the destination. The package doesn't know a partition's state, never writes the ledger, and never waits for the
-// partition's goroutine.
+// appends them to the destination. Each partition also has a goroutine outside this package, which manages the partition's state and writes
+// the ledger. This package never waits for that goroutine.
 //
 // A [Pipeline] holds the batches that are under way for one partition, and has no goroutine. The [Workers] of a mirror drive all its
 // pipelines: fetchers for each source broker, writers for each destination broker, and a few goroutines that re-encode batches. A batch
 // takes these steps:
 //  1. A fetcher reads the batch from the source, and calls handleFetchResponse.
 //  2. If the source has transactions, the batch waits in the transaction buffer (package txnbuffer). The buffer keeps a batch until its
-//     transaction's marker has arrived and its copy is safe. Batches that wait too long move to the spool, a topic on the destination.
+//     transaction's marker has arrived and the destination has acknowledged the batch. Batches that wait too long move to the spool, a
+//     topic on the destination.
 //  3. The batch enters the pipeline's queue. The recodePool re-encodes or merges the batch if necessary.
 //  4. A writer calls takeBatch, and sends the batch to the destination.
 //  5. handleProduceResponse advances the tail, and publishes the tail to this instance's proxy (ledger.LocalState).
@@ -39,11 +40,11 @@
 //     before its batches are written.
 //  3. The goroutine does that work, passes on the new ledger entry, and calls [Pipeline.Advance] with what it has [Done].
 //  4. After a lost response or a change of the leader, the pipeline can't be sure where the destination's log ends, and halts with a
-//     [HaltReason]. The goroutine begins again at step 1. It opens a new generation, unless the log is unchanged, no write can still land,
-//     and the reason doesn't force a new generation.
+//     [HaltReason]. The goroutine begins again at step 1. It opens a new generation if the log has changed, if a write can still land, or
+//     if the reason demands it.
 //
 // To pause, fail over or hand the partition over, the goroutine calls [Pipeline.Halt] and waits for the write in flight. Any goroutine may
-// take a [Snapshot]. A former or a new owner of the partition is another instance, or this instance before or after a restart.
+// take a [Snapshot].
 //
 // # Invariants
 //

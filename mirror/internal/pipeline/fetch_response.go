@@ -24,18 +24,20 @@ type fetchProgress struct {
 	// token changes whenever the fetch offset is reset or the leader changes, so that responses to earlier requests are ignored.
 	token         uint64
 	fetchesRanges bool // fetchesRanges is set while a rangeReader fetches the partition in place of its fetcher.
-	// smallResponse is set only while a small Fetch response is being handled, or while lingering batches are being queued.
+	// smallResponse counts the unfinished merges of a small response's batches, so that all of the batches can go into one Produce request.
+	// It is set only while a Fetch or Produce response is being handled.
 	smallResponse *smallResponse
-	// sourceIsQuick says that the last Fetch response was small and came from a nearby broker. The next fetch then takes no longer than a
-	// write.
+	// sourceIsQuick says that the last Fetch response was small and came from a nearby broker. A Fetch then takes no longer than a Produce
+	// request, so one queued batch is enough to keep the writer busy.
 	sourceIsQuick bool
-	// awaitedBy is the fetcher whose Fetch request for this partition is in flight. It is set only if that fetcher has a backlog, and needs
-	// no lock.
+	// awaitedBy is the fetcher whose Fetch request for this partition is in flight. A fetcher sets it only while that fetcher lags behind a
+	// distant broker. The field may be used without mu.
 	awaitedBy atomic.Pointer[fetcher]
 	// drain makes the next fetch wait until no batch is queued or in flight. It is set when the source may have lost the last mirrored
 	// records.
 	drain bool
-	// checkedEpoch is the source's leader epoch under which the end of the copy was last checked. It is used only below Fetch v12.
+	// checkedEpoch is the epoch of the last source leader that was found to have all mirrored records. It is used only below Fetch v12,
+	// where responses don't report diverged logs.
 	checkedEpoch   int32
 	fetchNotBefore time.Time // no fetch is sent before this time
 	fetchFailures  int       // failed fetches in a row
@@ -75,9 +77,9 @@ func (p *Pipeline) addWriterWakeUp(due *wakeUps) {
 	}
 }
 
-// applyFetchResponse processes a partition's Fetch response that has no error code, unless the response is outdated. token and spec belong
-// to the request. applyFetchResponse reports whether the source's metadata is out of date, and returns false for a response that it
-// ignores. mu is held.
+// applyFetchResponse processes a partition's Fetch response that has no error code, and reports whether the source's metadata must be
+// refreshed. spec has the request's parameters, and token is the value that p.token had at the time of the request. If the fetch offset or
+// the leader has changed since then, the response is ignored. mu is held.
 func (p *Pipeline) applyFetchResponse(
 	token uint64,
 	spec fetchSpec,
@@ -89,7 +91,7 @@ func (p *Pipeline) applyFetchResponse(
 	case p.token != token || !p.running:
 		return false // Since the request, the position was reset, the leader has changed, or the pipeline has halted.
 	case p.todo.endCheck != nil:
-		// The source may lack the end of the copy. No record is appended until it is known whether the copy must be truncated.
+		// The source may have lost the last mirrored records. No record is appended until it is known whether the copy must be truncated.
 		return false
 	case p.fetchOffset() != spec.offset:
 		return false // The response doesn't begin at the fetch offset, so its records would leave a gap or be duplicated.
@@ -132,21 +134,23 @@ func (p *Pipeline) applyFetchResponse(
 		p.handleMissingOffset(&EndCheck{Kind: Diverging, Epoch: d.Epoch, End: d.EndOffset})
 		return false
 	case a.LastStableOffset >= 0 && a.LastStableOffset < p.walk.Position && a.HighWatermark >= spec.offset:
-		// The last stable offset is below the position, so a transaction that had ended is open again (H17). If the high watermark were
-		// below the position too, the cause would be a new leader that has not caught up.
+		// The last stable offset has fallen below offsets that are already mirrored or queued. So a transaction that had ended is open
+		// again (H17). The high watermark is tested to rule out a harmless cause: a new leader that has not caught up.
 		p.requestEndCheck(&EndCheck{Kind: Unstable, End: a.LastStableOffset})
 		return false
 	}
 
 	if p.maxVisible < 0 && a.HighWatermark >= spec.offset {
-		// A high watermark below the fetch offset comes from a new leader that has not caught up.
-		// No instance that mirrored the partition earlier can have shown clients records above the source's end.
+		// maxVisible, the bound on the offsets that clients may have read, is not known yet. The source's end is such a bound, because the
+		// copy has only records of the source. But if the high watermark is below the fetch offset, the leader is new and has not caught
+		// up, so its end can't be used.
 		p.raiseMaxVisible(p.stats.SourceEnd)
 	}
 	p.trackStall(a.LastStableOffset, a.HighWatermark)
 	if p.stats.Verified != spec.current || spec.buffered {
-		// The source's leader epoch has changed, or the transaction buffer is in use. The copying of groups' offsets depends on both, so a
-		// change is counted even if no batch is written.
+		// The code that copies consumer groups' offsets re-reads the pipelines only when the counter ws.changes has risen. That code must
+		// also notice a new leader epoch on the source, and progress in fetching transactions. So the counter rises even if no batch is
+		// written.
 		p.ws.changes.Add(1)
 	}
 	p.stats.Verified = spec.current
@@ -196,8 +200,8 @@ func (p *Pipeline) fetchOffset() int64 {
 	return p.walk.Position
 }
 
-// queueRecords queues the committed batches in records, which lie in buf; see [chunks.Walk]. The batches' headers are passed to seen,
-// unless seen is nil. mu is held.
+// queueRecords adds a partition's fetched batches to the queue of writes to the destination, without markers and aborted batches; see
+// [chunks.Walk]. buf is the buffer that contains the batches. If the table seen is not nil, it receives each batch's header. mu is held.
 func (p *Pipeline) queueRecords(
 	records []byte,
 	aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction,
@@ -216,7 +220,8 @@ func (p *Pipeline) queueRecords(
 	if failed == nil {
 		failed = p.endGathering()
 	}
-	// Merged batches may end at a lower offset than chunks.Walk has counted for the separate batches.
+	// HoleBase is the last queued batch's base offset plus its number of records. chunks.Walk has computed it for unmerged batches. It is
+	// lower if batches were merged across holes, so the merger's value is used.
 	p.walk.HoleBase = p.gathered.HoleBase
 	if failed != nil {
 		// The cursor (p.walk) has already moved beyond the failed batch and the following batches, so the partition must fail.
@@ -254,13 +259,13 @@ func (p *Pipeline) handleWalkStop(stop chunks.WalkEnd) (stale bool) {
 	return stale
 }
 
-// raiseMaxVisible raises maxVisible, the offset up to which clients may have read records. A batch is visible as soon as the destination
-// has it, even if the Produce response is lost and recovery then hides the batch. Its records are then mirrored again, and a consumer that
-// is already past them must wait (H12).
+// raiseMaxVisible raises maxVisible, the offset up to which clients may have read records. A consumer may read a batch that Lockstep then
+// hides and mirrors again, for example after a lost Produce response. The consumer is then beyond the log's end. Up to maxVisible, it waits
+// for the log to grow instead of getting OFFSET_OUT_OF_RANGE (H12).
 //
-// The offset must not be higher than necessary. OffsetForLeaderEpoch reports maxVisible as the end of the newest leader epoch in the
-// ledger. After an unclean election, a consumer with a higher position continues at maxVisible. The source may already have a newer epoch
-// that is not yet in the ledger. If maxVisible were the source's end, the consumer would skip that epoch's records. mu is held.
+// Callers must not pass an offset in a leader epoch that the ledger doesn't have yet. After an unclean election, consumers go back to the
+// offset that OffsetForLeaderEpoch returns, which is maxVisible for the ledger's newest epoch. Too high a value would make them skip
+// records of the next epoch. mu is held.
 func (p *Pipeline) raiseMaxVisible(end int64) {
 	if end > p.maxVisible {
 		p.maxVisible = end
@@ -302,14 +307,14 @@ const logStartInterval = time.Second
 func (p *Pipeline) handleMissingOffset(a *EndCheck) {
 	if p.txns.buffer != nil {
 		p.setTxnBuffer(nil)
-		p.drainThen(func() {}) // queued records may belong to a transaction that has lost its marker
+		p.drainThen(func() {}) // The source may have lost the commit marker of queued records, so the queue is dropped too.
 		return
 	}
 	p.requestEndCheck(a)
 }
 
-// requestEndCheck makes the partition's goroutine check whether the source still has the end of the copy. Queued batches might have to be
-// truncated, so they are dropped first. mu is held.
+// requestEndCheck makes the partition's goroutine check whether the source still has the last mirrored records. The source may have lost
+// the queued batches too, so those are dropped first. mu is held.
 func (p *Pipeline) requestEndCheck(a *EndCheck) {
 	p.drainThen(func() {
 		p.todo.endCheck = a
@@ -317,8 +322,8 @@ func (p *Pipeline) requestEndCheck(a *EndCheck) {
 	})
 }
 
-// drainThen runs f if no batch is queued or in flight. Otherwise drainThen only drops the queue. The next fetch then waits for the write in
-// flight, and gets the same response again. mu is held.
+// drainThen runs f, but only if no batch is queued or in flight. Otherwise it drops the queue, and delays the next fetch until no write is
+// in flight. That fetch runs into the same problem on the source, so drainThen is called again and can then run f. mu is held.
 func (p *Pipeline) drainThen(f func()) {
 	if len(p.queue) == 0 && p.inflight == nil {
 		f()
@@ -334,8 +339,8 @@ func (p *Pipeline) backOff() {
 	p.fetchFailures++
 }
 
-// handleOmitted backs off after a Fetch response that had room for the partition but omitted it. An immediate retry would get the same
-// response.
+// handleOmitted delays the partition's next fetch after a faulty Fetch response. The response omitted the partition, although neither a
+// fetch session nor the size limit explains that. An immediate retry would probably fail in the same way.
 func (p *Pipeline) handleOmitted(token uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -45,7 +45,8 @@ func newFetcher(ws *Workers, k laneKey, addr string) *fetcher {
 }
 
 func (f *fetcher) run(ctx context.Context) {
-	defer f.changeLink(func(l *link) { l.closeIdle(time.Now()) }) // this may be the last fetcher that uses the link
+	// Close the pooled connections to the broker, because this may be the last fetcher that uses them.
+	defer f.changeLink(func(l *link) { l.closeIdle(time.Now()) })
 	defer f.started.Wait()
 	defer f.setBehind(false)
 	ctx, cancel := f.begin(ctx)
@@ -65,7 +66,8 @@ func (f *fetcher) run(ctx context.Context) {
 			var err error
 			dist = brokerDistance{}
 			f.setBehind(false)
-			f.activateAll() // a broker that was restarted may have lost the end of a log
+			// The broker may have restarted and lost the end of a log, so even the caught-up partitions must be checked again.
+			f.activateAll()
 			conn, err = f.dial(ctx)
 			f.dialled.Store(true)
 			if err != nil {
@@ -116,20 +118,21 @@ func (f *fetcher) run(ctx context.Context) {
 
 		turn++
 		// A broker fills a response in the order of the request, so the partitions at the request's end could starve. The next request
-		// therefore begins after the last partition that got records (last, or -1).
+		// therefore begins after the last partition that got records.
 		//
-		// A request for only some of the partitions must not change that order. There are three such requests:
-		//   - for partitions that are suspected of breaking the connection (kind);
-		//   - for partitions that are read with READ_UNCOMMITTED, while the others wait (levels);
-		//   - for partitions that lag under a rate limit (pace).
+		// Only a request for all partitions changes that order. The conditions below exclude requests that are only for:
+		//   - partitions that are suspected of breaking the connection;
+		//   - partitions that need READ_UNCOMMITTED;
+		//   - partitions that lag under a rate limit.
 		mayBeFull := kind == fetchAll && last >= 0
 		if mayBeFull && !levels.uncommitted && !f.pace.forBacklog() {
 			turn = parts[last].index + 1
 		}
 		if err != nil {
 			if idleParts == 0 {
-				// The search for the partition that caused the error needs a request that listed all partitions. If idle partitions were
-				// left unlisted, one of them may be the cause, and the next request lists them.
+				// One of the partitions may have caused the error, so the fetcher begins to narrow down which. That works only if parts has
+				// all partitions of the request. If the fetch session had further, idle partitions, the fetcher waits for the next request,
+				// which lists them all.
 				f.findBadPartition(&search, parts, kind, err)
 			}
 			if kind == fetchAlone { // A partition that is fetched alone has its own back-off.
@@ -185,8 +188,8 @@ const (
 // can't be fetched until the request in flight returns, which may take this long.
 const protectedWait = 200 * time.Millisecond
 
-// maxEarlyResponses is how many empty responses in a row may arrive before the maximum wait is over. After more than that, the fetcher
-// pauses between requests. A broker responds early when a partition has an error.
+// maxEarlyResponses is how many Fetch requests in a row may return early without records. After more than that, the fetcher pauses between
+// requests. A broker responds early when a partition has an error.
 const maxEarlyResponses = 3
 
 func (f *fetcher) dial(ctx context.Context) (*kconn.Conn, error) {
@@ -278,34 +281,36 @@ type fetchSpec struct {
 	lastEpoch int32 // LastFetchedEpoch
 	id        [16]byte
 	buffered  bool // offset is the end of the partition's transaction buffer
-	// uncommitted says that the request may be READ_UNCOMMITTED. After levelTurns.pick, it says that the request is READ_UNCOMMITTED.
+	// uncommitted says that the partition can be fetched with READ_UNCOMMITTED. If the fetcher chooses READ_COMMITTED for the request, it
+	// clears the field.
 	uncommitted bool
 	first       bool // the copy has no leader epoch yet, and the source has never responded
 	lags        bool // the source is known to have records at offset
 	urgent      bool // the request has to be READ_UNCOMMITTED
 	class       rateClass
 
-	requestedAt time.Time // the request is sent at this time or later
+	requestedAt time.Time // requestedAt is when these parameters were chosen, shortly before the request was sent.
 }
 
 // busyWait is the maximum wait of a Fetch that omits a partition because the partition's queue is full. That partition will need data again
 // long before the ordinary wait is over.
 const busyWait = 10 * time.Millisecond
 
-// joinWait shortens the maximum wait of Fetch requests while partitions are being added to a fetcher. Otherwise the first partition of a
-// starting mirror, once it has caught up, would delay the other partitions by FetchWaitMax.
+// joinWait shortens the maximum wait of Fetch requests while partitions are being added to a fetcher. A new partition can't be fetched
+// until the request in flight returns. If the earlier partitions have no new records, that would otherwise take all of FetchWaitMax.
 type joinWait struct {
 	n    int // the number of partitions in the previous Fetch
 	most time.Duration
 }
 
-// waitPerIdle is the time that each idle partition adds to a Fetch request's maximum wait, while a fetcher is being given new partitions.
-// It is a few times what the source spends on an idle partition in each request. A large mirror adds partitions for a minute. Shorter waits
-// would keep the broker, and any proxy in front of it, busy all that time.
+// waitPerIdle sets the shortened maximum wait of a Fetch while partitions are being added to a fetcher. The wait is waitPerIdle for each
+// idle partition in the fetch sessions, which is a few times what the broker spends on that partition in each request. A large mirror needs
+// a minute to start all partitions. Shorter waits would keep the broker, and any proxy in front of it, busy all that time.
 const waitPerIdle = 100 * time.Microsecond
 
-// wait returns the maximum wait for a Fetch of n partitions. The result is short after a partition has been added, and doubles with each
-// Fetch, up to the parameter wait. idle is the number of idle partitions in all fetch sessions with the broker.
+// wait returns the maximum wait for a Fetch of n partitions. After a partition has been added, the result is short, so that further new
+// partitions needn't wait for a long poll. It then doubles with each Fetch, up to the limit that the caller passes. idle is the number of
+// the broker's partitions that get no records. They lengthen the shortest wait, because the broker reads them for each request.
 func (c *joinWait) wait(n, idle int, wait time.Duration) time.Duration {
 	c.most *= 2
 	if n > c.n {
@@ -316,8 +321,9 @@ func (c *joinWait) wait(n, idle int, wait time.Duration) time.Duration {
 	return c.most
 }
 
-// collect returns the partitions for the next request, except the idle ones. turn selects the first partition, because brokers fill a
-// response in the order of the request. If the list is empty, again says how soon to call collect again.
+// collect returns the partitions to list in the next Fetch request. It skips idle partitions, which are caught up and stay in the fetch
+// session. Brokers fill a response in the order of the request, so for fairness the list is rotated by turn. If the list is empty, again
+// says how soon to call collect again.
 func (f *fetcher) collect(
 	turn int,
 	conn *kconn.Conn,
@@ -343,7 +349,8 @@ func (f *fetcher) collect(
 	list, wait, again = f.appendReady(nil, slices.DeleteFunc(slices.Clone(ps), search.excludes), turn, r.Max >= 12, limit(all), now)
 	search.commonNext = !search.commonNext
 	if search.commonNext && len(list) > 0 {
-		// Requests for the unsuspected partitions alternate with requests for a single suspect, so that neither kind starves.
+		// Some partitions are fetched alone, because they have broken the connection. Their requests alternate with requests for all other
+		// partitions, so that neither kind starves.
 		return list, fetchAll, wait, again
 	}
 	for p, l := range search.alone {
@@ -387,8 +394,8 @@ func (f *fetcher) appendReady(
 	return list, wait, again
 }
 
-// maxBytes returns the size limit of one Fetch response. The response must fit into a frame. Also, all connections to a broker share
-// farBytes, because a single unwritten batch keeps its whole response in memory.
+// maxBytes returns the size limit of one Fetch response. The response must fit into a frame. A response also stays in memory until its last
+// batch is written to the destination. To bound that memory, all connections to a broker divide farBytes bytes among themselves.
 func (f *fetcher) maxBytes() int32 {
 	return min(f.ws.maxFetchBytes(), farBytes/max(f.lanes.Load(), 1))
 }
@@ -401,8 +408,9 @@ func (ws *Workers) maxFetchBytes() int32 {
 	return most
 }
 
-// farBytes limits the bytes in flight over all connections to a source broker. farResponseBytes is one connection's share when farLanes
-// connections are in use. That share is just below one of the buffer pool's sizes, so that no memory is wasted.
+// farBytes limits the total size of the Fetch responses in flight from one source broker. A distant broker is normally read over farLanes
+// connections, and farResponseBytes is the share of each. That share is just below one of the buffer pool's sizes, so that no memory is
+// wasted.
 const (
 	farBytes         = farLanes * farResponseBytes
 	farResponseBytes = 4<<20 - 64<<10
@@ -417,12 +425,12 @@ func (f *fetcher) partitionBytes(conn *kconn.Conn, n int) int32 {
 	return scalePartitionBytes(f.ws.Tuning.FetchPartitionMaxBytes, f.maxBytes(), n, conn.RTT())
 }
 
-// nearScale multiplies a partition's size limit even at a near broker. Larger fetches mean fewer requests, and requests cost the source's
-// broker more than bytes do.
+// nearScale is the smallest factor by which the configured Fetch size limit of a partition is raised. A distant broker gets a larger
+// factor. Larger fetches mean fewer requests, and requests cost the source's broker more than bytes do.
 const nearScale = 4
 
-// scalePartitionBytes multiplies own, a partition's size limit, by nearScale, or by more for a long round trip. The limit is raised only as
-// far as n partitions still fit into all, the size limit of the response.
+// scalePartitionBytes returns the Fetch size limit for each of n partitions. To save requests, it raises the configured limit (own) by a
+// factor that grows with the round-trip time. It does so only as far as all n partitions still fit into the response's size limit (all).
 func scalePartitionBytes(own, all int32, n int, rtt time.Duration) int32 {
 	wanted := int64(own) * max(nearScale, int64(1+rtt/FarAway))
 	return min(int32(min(wanted, max(int64(all)/int64(max(n, 1)), int64(own)))), all)
@@ -435,7 +443,7 @@ const (
 	fetchBlocked fetchState = iota // can't be fetched until the pipeline's state changes
 	fetchReady                     // can be fetched now
 	fetchFull                      // can be fetched when the queue has drained
-	fetchDelayed                   // can be fetched when the back-off is over, or the rangeReader has ended
+	fetchDelayed                   // can be fetched after a back-off, or when other connections have stopped fetching the partition
 )
 
 // fetchSpec returns the parameters of the partition's next Fetch, and whether the partition can be fetched now. It also returns the
@@ -449,8 +457,9 @@ func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.T
 	return p.nextFetch(broker, truncates, limit, now)
 }
 
-// nextFetch implements fetchSpec, and is also called by a rangeReader. The write queue counts as full when it has limit bytes, but
-// nextFetch returns the fetch offset even then. truncates says that the source supports Fetch v12, which reports diverged logs. mu is held.
+// nextFetch returns the parameters of the partition's next Fetch, the current p.token, and whether the partition can be fetched now. If
+// limit bytes or more wait to be written, the state is fetchFull, but the parameters are still valid. truncates says that the source
+// supports Fetch v12, which reports diverged logs. mu is held.
 func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.refillAt = 0
 	switch {
@@ -464,7 +473,7 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 	case now.Before(p.fetchNotBefore):
 		return fetchSpec{}, 0, fetchDelayed // The partition backs off, as after a failed fetch.
 	case p.drain && (len(p.queue) > 0 || p.inflight != nil):
-		// The source may lack the end of the copy. That is checked only when no batch is queued or in flight.
+		// The source may have lost the last mirrored records. That can be checked only when no batch is queued or in flight.
 		return fetchSpec{}, 0, fetchFull
 	}
 
@@ -477,8 +486,9 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		full = now.Sub(p.stats.LastFetch) < lagFetchInterval
 	}
 	if w := p.currentTxnBuffer(); w != nil {
-		// The fetch continues at the end of the transaction buffer. A buffer that is full and can't use the spool accepts no records of
-		// open transactions. The partition is still fetched, to find out when the last stable offset moves.
+		// The source has transactions, so fetched batches wait in a buffer for their markers. The fetch continues after the last buffered
+		// batch. If the buffer is full and the spool is unavailable, records of open transactions are not fetched. READ_COMMITTED requests
+		// are still sent then, to find out when the last stable offset moves.
 		spec.offset = w.End()
 		spec.lastEpoch = w.Epoch()
 		spec.buffered = true
@@ -516,7 +526,8 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 	return spec, p.token, fetchReady
 }
 
-// lagFetchInterval is how often a partition is fetched although it has enough small batches queued, so that its lag stays known.
+// lagFetchInterval is the longest time for which a partition's fetches are delayed so that small batches arrive together and can be merged.
+// The occasional fetch keeps the partition's lag known.
 const lagFetchInterval = time.Second
 
 // maxQueue is the maximum number of entries in a partition's write queue. It matters when the batches are tiny.

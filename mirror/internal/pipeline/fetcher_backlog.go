@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// A response occupies memory while it is in transit, and all other partitions of the fetcher wait for it. So a response from a distant
-	// broker is sized to take responseTrips round trips. The broker cuts off a response's last batch, whose bytes are wasted. To keep that
-	// waste small, a response also has a minimum size.
+	// These constants size the Fetch responses of a distant broker. A large response occupies much memory, and delays the fetcher's other
+	// partitions. So the size limit is what the connection carries in responseTrips round trips. But the broker cuts off a response's last
+	// batch, whose bytes are wasted. To keep that waste small, the limit is at least leastBatches batches, and at least minResponseBytes.
 	responseTrips    = 8
 	leastBatches     = 15
 	minResponseBytes = 1<<20 - 16<<10
@@ -45,7 +45,8 @@ type largestBacklog struct {
 	plan         *ranges.Plan // nil unless the remaining backlog is worth fetching in parallel ranges
 }
 
-// trackLargestBacklog updates f.largest with one partition's part of a response.
+// trackLargestBacklog is called for each partition in a Fetch response. Among the partitions that have more records on the source, it
+// stores the one with the most bytes in f.largest. That partition may then be fetched over several connections.
 func (f *fetcher) trackLargestBacklog(q *fetchPart, a *fetchsession.PartitionResponse) {
 	if f.sizeLimit == 0 || len(a.RecordBatches) <= f.largest.bytes {
 		return
@@ -65,8 +66,8 @@ func (f *fetcher) trackLargestBacklog(q *fetchPart, a *fetchsession.PartitionRes
 	}
 }
 
-// resetSizing clears the measurements of the last response, and sets the initial size limit for the round-trip time. It is called before
-// each request.
+// resetSizing clears the measurements of the last response, and is called before each request. It also uses rtt to decide whether the
+// broker is distant, because f.sizeLimit limits only the responses of a distant broker.
 func (f *fetcher) resetSizing(rtt time.Duration) {
 	f.memoryWait = 0
 	f.largest = largestBacklog{}
@@ -83,9 +84,10 @@ func (f *fetcher) measure(list []fetchPart, took, rtt time.Duration) {
 	each := perTrip(f.responseBytes, took, rtt)
 	hadBacklog := f.behind
 	f.skipped = f.sizeLimit > 0 && slices.ContainsFunc(list, func(a fetchPart) bool { return a.spec.lags && !a.gotRecords })
-	// The response has left records on the source in three cases: a partition has more to come (largest), a lagging partition got nothing
-	// (skipped), or the response's size has reached the limit. That is a backlog only at a distant broker (sizeLimit > 0), and only if the
-	// response was not small. Without a backlog, the duration says nothing about the connection's speed, so the measurements are reset.
+	// Find out whether the fetcher has a backlog. The response has left records on the source if a partition has more to come, if a lagging
+	// partition got nothing, or if the response reached its size limit. Only a large response from a distant broker counts, because only
+	// distant brokers get more connections and adapted response sizes. Without a backlog, the duration says nothing about the connection's
+	// speed, so the measurements are reset.
 	leftBehind := f.largest.p != nil || f.skipped || f.responseBytes >= max(int(f.sizeLimit), minResponseBytes)
 	full := f.sizeLimit > 0 && leftBehind && f.responseBytes >= largeBatch/2
 	f.setBehind(full)
@@ -95,7 +97,8 @@ func (f *fetcher) measure(list []fetchPart, took, rtt time.Duration) {
 		f.capped = false
 		return
 	}
-	// While a response waits for memory, an unknown part of it arrives in the socket's buffer. So a long wait makes the duration unusable.
+	// The fetcher may have waited for free memory before it read the response. The response kept arriving in the socket's buffer meanwhile.
+	// So after a long wait, the duration doesn't show the connection's speed.
 	if f.memoryWait < rtt {
 		f.capped = each < f.bestPerTrip*7/4 && (took > rtt*7/4 || f.capped)
 	}
@@ -128,17 +131,18 @@ func (f *fetcher) setBehind(behind bool) {
 	f.behind = behind
 }
 
-// maybeStartRangeReader starts a rangeReader for the partition with the largest backlog. It does so only if the TCP window limits the
-// fetcher, and fetching ranges in parallel would be faster. The rangeReader ends with ctx.
+// maybeStartRangeReader starts a rangeReader, which fetches one partition's consecutive offset ranges over several connections. It takes
+// the partition with the largest backlog. It does so only if the TCP window caps the throughput of the fetcher's own connection, and
+// several connections would be faster. The rangeReader ends with ctx.
 func (f *fetcher) maybeStartRangeReader(ctx context.Context, truncates bool) {
 	h, share := f.largest, 0
 	if h.plan == nil || !f.capped {
 		return
 	}
 	f.changeLink(func(l *link) {
-		// If many fetchers have several lagging partitions each, more fetchers are about to be started, and those waste nothing. No
-		// rangeReader starts in that case. Its parallel requests would use up the memory, and the connections to the broker would then be
-		// reduced instead of increased.
+		// If many fetchers have several lagging partitions each, more fetchers are about to be started. That is more efficient than
+		// fetching one partition's ranges in parallel, so share stays 0. Parallel ranges would also use up the memory. Responses would then
+		// be slow, and the broker would get fewer connections instead of more.
 		if !f.skipped || l.behind+l.readers < widenFrom {
 			share = l.share(time.Now())
 		}
@@ -153,16 +157,18 @@ func (f *fetcher) maybeStartRangeReader(ctx context.Context, truncates bool) {
 	}
 }
 
-// markAwaited changes each listed partition's awaitedBy from one fetcher to another, if f has a backlog. awaitedBy prevents a second,
-// concurrent Fetch for a partition that moves to another fetcher during a long response.
+// markAwaited records which fetcher has a request in flight for the listed partitions. The caller passes (nil, f) before the request, and
+// (f, nil) afterwards. If a partition moves to another fetcher meanwhile, that fetcher doesn't fetch it a second time. markAwaited does
+// nothing unless f has a backlog, and so long responses.
 func (f *fetcher) markAwaited(list []fetchPart, from, to *fetcher) {
 	for i := 0; f.behind && i < len(list); i++ {
 		list[i].p.awaitedBy.CompareAndSwap(from, to)
 	}
 }
 
-// awaitedByOther reports whether another fetcher still has a Fetch request for the partition in flight. Only fetchers with the same broker,
-// priority and Workers count. A partition that has moved to another priority, or to its wave's own fetchers, is urgent and must not wait.
+// awaitedByOther reports whether the partition's former fetcher still has a Fetch request for it in flight, for which f must wait. It
+// returns false if the partition has moved to f because its priority has changed, or because its wave has got its own fetchers. Such a
+// partition is urgent. It also returns false if the former fetcher reads from another broker.
 func (f *fetcher) awaitedByOther(p *Pipeline) bool {
 	other := p.awaitedBy.Load()
 	return other != nil && other.link == f.link && other.ws == f.ws

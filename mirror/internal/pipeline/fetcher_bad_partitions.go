@@ -42,7 +42,7 @@ func (x *badPartitionSearch) prune(ps []*Pipeline) {
 	}
 }
 
-// inactive reports whether no request has failed lately and no partition is under suspicion.
+// inactive reports whether no request has failed lately, and no partition is suspected of making Fetch requests fail.
 func (x *badPartitionSearch) inactive() bool { return x.errors+len(x.groups)+len(x.alone) == 0 }
 
 // excludes reports whether a partition is suspected of breaking the connection, and so is left out of the request for the other partitions.
@@ -58,7 +58,8 @@ func (x *badPartitionSearch) excludes(p *Pipeline) bool {
 	return false
 }
 
-// handleSuccess updates the search after a request has got a response.
+// handleSuccess is called when a request has got a response. If the request's partitions were suspected of breaking the connection, they no
+// longer are.
 func (x *badPartitionSearch) handleSuccess(list []fetchPart, kind fetchKind) {
 	switch kind {
 	case fetchGroup:
@@ -70,8 +71,9 @@ func (x *badPartitionSearch) handleSuccess(list []fetchPart, kind fetchKind) {
 	}
 }
 
-// handleFailure updates the search after a request has broken the connection. atOnce makes the search begin immediately, because the error
-// points to the request's content. found is the partition that has just been identified as the cause, or nil.
+// handleFailure is called when a Fetch request has broken the connection, and narrows down which partition is the cause. That normally
+// begins only after repeated failures. atOnce skips that wait, for errors such as too large a response. found is the partition that has
+// just been identified as the cause, or nil.
 func (x *badPartitionSearch) handleFailure(list []fetchPart, kind fetchKind, atOnce bool) (found *Pipeline) {
 	switch kind {
 	case fetchAlone:
@@ -104,8 +106,8 @@ func (x *badPartitionSearch) handleFailure(list []fetchPart, kind fetchKind, atO
 	return nil
 }
 
-// fetchKind says which partitions a Fetch request contains, with regard to the search for a partition that breaks the connection: all
-// unsuspected partitions, a group of suspects, or a single suspect.
+// fetchKind says which partitions a Fetch request contains. One partition can make whole requests fail, for example with too large a batch.
+// To find that partition, a fetcher also sends requests for only a group of suspects, or for a single suspect.
 type fetchKind uint8
 
 const (

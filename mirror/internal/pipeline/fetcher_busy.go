@@ -25,23 +25,27 @@ const (
 // partnerState connects a fetcher with its partner, a second fetcher for the same source broker. The two pass partitions to each other, so
 // that busy partitions don't share a fetch session with many idle ones.
 type partnerState struct {
-	partner       atomic.Pointer[fetcher]
-	started       sync.WaitGroup
-	offeredBackAt time.Time // when the partner last looked for partitions to offer back
+	partner atomic.Pointer[fetcher]
+	started sync.WaitGroup
+	// offeredBackAt is used by the fetcher for busy partitions. It is when that fetcher last looked for partitions that have become idle,
+	// to return them to the original fetcher.
+	offeredBackAt time.Time
 
 	offerMu sync.Mutex
 	offers  map[*Pipeline]struct{}
 }
 
-// withPartner yields the fetcher, and the partner that it has started.
+// withPartner yields f, and then f's partner if there is one. The partner is a second fetcher for the same broker, which takes over the
+// busy partitions.
 func (f *fetcher) withPartner(yield func(*fetcher) bool) {
 	if b := f.partner.Load(); yield(f) && b != nil {
 		yield(b)
 	}
 }
 
-// offerToPartner runs after a response. A fetcher with many idle partitions offers its partner the partitions that got records, and starts
-// the partner if necessary. A partner offers idle partitions back instead. The partner ends with ctx.
+// offerToPartner keeps busy partitions out of a fetch session with many idle ones, and runs after each response. If f has many idle
+// partitions, it offers the partitions that got records to a second fetcher, its partner. The partner is started if necessary, and ends
+// with ctx. If f is itself that second fetcher, it offers the first fetcher the partitions that have become idle.
 func (f *fetcher) offerToPartner(ctx context.Context, list []fetchPart, now time.Time) {
 	if f.routed != &f.brokerLoop {
 		f.offerBack(now)
@@ -90,8 +94,8 @@ func (f *fetcher) offer(p *Pipeline) {
 	f.wake.Wake()
 }
 
-// takeOffers takes over the pipelines that the partner has offered. It skips pipelines that have been assigned to another fetcher
-// meanwhile.
+// takeOffers takes over the partitions that f's partner wants to hand over. The partner is another fetcher for the same broker: one of the
+// two serves the busy partitions, and the other the idle ones. A partition that has left the partner since the offer is skipped.
 func (f *fetcher) takeOffers() {
 	f.offerMu.Lock()
 	offers := f.offers
@@ -106,7 +110,8 @@ func (f *fetcher) takeOffers() {
 	}
 }
 
-// assignedPipelines returns the pipelines that this fetcher serves itself, without those that its partner serves.
+// assignedPipelines returns the pipelines that f fetches for. If f divides its partitions with a second fetcher, that fetcher's share is
+// left out.
 func (f *fetcher) assignedPipelines() (ps []*Pipeline) {
 	for _, p := range f.partitions() {
 		p.mu.Lock()

@@ -14,7 +14,7 @@ const (
 	// rttSamples is the number of responses after which a long round-trip time is trusted. A busy broker may have delayed the first
 	// responses.
 	rttSamples = 5
-	// A round-trip time above surelyFar times FarAway is trusted at once.
+	// If the round-trip time exceeds FarAway by the factor surelyFar, a single response is enough to classify the broker as distant.
 	surelyFar = 4
 	// maxProbes and maxProbeTime limit the number and the total time of the small requests that measure a broker's round-trip time.
 	// Fetching a backlog waits for those requests.
@@ -29,9 +29,10 @@ type brokerDistance struct {
 	near, far bool
 }
 
-// update classifies the broker after a response, by the connection's shortest round trip, and reports whether the result has changed. One
-// quick response proves that the broker is near. Slow responses may only mean that the broker is overloaded, which more connections would
-// make worse. So the broker counts as far only if needed is set: a backlog or a protected topic needs more connections.
+// update classifies the broker after a response, and reports whether the result has changed. rtt is the connection's shortest round trip.
+// One quick response proves that the broker is near. A far broker gets more connections, but slow responses may only mean an overload,
+// which more connections would make worse. So a broker is classified as far only if the caller needs more connections (needed), for a
+// backlog or for a topic that zero_loss protects.
 func (d *brokerDistance) update(rtt, farAway time.Duration, needed bool) (changed bool) {
 	was := *d
 	d.responses++
@@ -45,9 +46,9 @@ func (d *brokerDistance) update(rtt, farAway time.Duration, needed bool) (change
 	return d.near != was.near || d.far != was.far
 }
 
-// probeRTT finds out whether c.RTT, the connection's shortest round trip, is above near only because the broker was busy. Distance delays
-// all responses alike, and load does not. So probeRTT sends small requests until one is quick, or until two in a row take about as long as
-// the shortest. The parameter most limits the number of requests. probeRTT closes the connection at an error.
+// probeRTT sends small requests to improve c.RTT, the connection's shortest round trip, which may be long only because the broker was busy.
+// It stops when c.RTT is within the threshold (near), or at the maximum number of requests (most). It also stops when two requests in a row
+// take about as long as c.RTT, because distance delays all responses alike, and load does not. probeRTT closes the connection at an error.
 func probeRTT(ctx context.Context, c *kconn.Conn, near time.Duration, most int) error {
 	for alike, began := 0, time.Now(); most > 0 && alike < 2; most-- {
 		if c.RTT() <= near {
@@ -70,13 +71,14 @@ func probeRTT(ctx context.Context, c *kconn.Conn, near time.Duration, most int) 
 	return nil
 }
 
-// updateDistance is called after each response. It finds out whether the broker is far, because a far broker gets further connections.
-// Partitions that zero_loss protects never wait for a measurement, because their clients would wait too.
+// updateDistance is called after each response. It finds out whether the broker is distant, because a distant broker is read over several
+// connections. It may send extra requests to measure the round-trip time. It never does so for partitions that zero_loss protects, because
+// their clients would have to wait.
 func (f *fetcher) updateDistance(ctx context.Context, c *kconn.Conn, dist *brokerDistance) error {
 	protected := f.level == priority.Protected
 	backlog := f.behind || f.responseBytes >= smallResponseBytes // The last response has left records on the source, or was large.
-	// Small requests measure the round-trip time if the number of connections for a backlog depends on it. The measurement is skipped if
-	// this connection has already classified the broker, or if another connection has classified it as far.
+	// A backlog is read over more connections if the broker is distant, so measure the round-trip time with a few small requests. That is
+	// skipped if this connection has already classified the broker, or if another connection has classified it as distant.
 	needsDistance := backlog && !protected
 	known := dist.near || dist.far
 	if needsDistance && !known && !f.ws.isFar(f.broker) {

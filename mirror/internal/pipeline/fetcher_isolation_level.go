@@ -33,9 +33,11 @@ func (t *levelTurns) pick(list []fetchPart, wait time.Duration) ([]fetchPart, ti
 	return slices.DeleteFunc(list, func(a fetchPart) bool { return a.spec.uncommitted != t.uncommitted }), min(wait, busyWait)
 }
 
-// txnFetchWait returns the request's maximum wait, which is shorter for partitions with transactions. Partitions with and without a
-// transaction buffer have separate fetchers. So if a listed partition has gained or lost its buffer, txnFetchWait also has the partitions
-// reassigned.
+// txnFetchWait returns the request's maximum wait. It is shorter for partitions with transactions, because a READ_COMMITTED Fetch doesn't
+// return when records of an open transaction arrive.
+//
+// Partitions with and without transactions have separate fetchers. If a listed partition is with the wrong kind of fetcher, txnFetchWait
+// also requests a new assignment of partitions to fetchers.
 func (f *fetcher) txnFetchWait(list []fetchPart, wait time.Duration) time.Duration {
 	transactional := f.transactional.Load()
 	if slices.ContainsFunc(list, func(a fetchPart) bool { return a.spec.buffered != transactional }) {
@@ -73,11 +75,12 @@ func endOf(a *kmsg.FetchResponseTopicPartition, offset int64) (e responseEnd) {
 	return e
 }
 
-// mayPause reports whether the next request can wait for [uncommittedPace].
+// mayPause reports whether the fetcher may pause briefly before its next request ([uncommittedPace]). list describes the last Fetch
+// response.
 //
-// The request can't wait if the response has a transaction's marker in some partitions and not in others. A broker writes the markers one
-// after the other, and the first marker ends a waiting Fetch. If the source died during the pause, the failover would keep the transaction
-// in only some of its partitions.
+// The fetcher must not pause if it has received a transaction's marker in some partitions and not in others. That happens because a broker
+// writes the markers one after the other, and the first marker ends a waiting Fetch. If the source died during the pause, the failover
+// would keep the transaction in only some of its partitions.
 func mayPause(list []fetchPart) bool {
 	if slices.ContainsFunc(list, func(a fetchPart) bool { return !a.end.atHigh }) {
 		return false

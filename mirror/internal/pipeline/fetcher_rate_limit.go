@@ -30,13 +30,13 @@ type rateClass uint8
 const (
 	classCaughtUp rateClass = iota
 	classBacklog            // gets the bytes that the caught-up partitions don't use
-	// classUrgent is exempt from the rate limit, and its bytes are not counted. Either a failover waits for the partition, or clients wait
-	// while it is copied again.
+	// classUrgent is exempt from the rate limit, and its bytes are not counted. It applies while a failover waits for the partition. It
+	// also applies while zero_loss makes clients wait for a partition whose old records are still being copied.
 	classUrgent
 )
 
-// rateLimitState holds the times that determine one partition's precedence under the mirror's limit in bytes per second, and whether the
-// limit has lately delayed the partition.
+// rateLimitState holds one partition's timestamps for the mirror's limit in bytes per second. They show whether the partition is caught up,
+// is exempt from the limit, or has lately been delayed by it.
 type rateLimitState struct {
 	reachedEndAt time.Time // when a response last reached the source's end
 	urgentUntil  time.Time // until when the partition is exempt from the limit
@@ -59,7 +59,8 @@ func (p *Pipeline) SuspendRateLimit() {
 // limited reports whether the rate limit has lately delayed the pipeline. mu is held.
 func (p *Pipeline) limited(now time.Time) bool { return now.Sub(p.withheldAt) < withheldFor }
 
-// rateClass returns the partition's class for a fetch at the given offset. mu is held.
+// rateClass returns how the rate limit treats a fetch of the partition at the given offset: as urgent, as caught up, or as a backlog. mu is
+// held.
 func (p *Pipeline) rateClass(offset int64, now time.Time) rateClass {
 	switch end := p.stats.SourceEnd; {
 	case now.Before(p.urgentUntil), p.prio.hold == Held && p.copiesOld():
@@ -74,8 +75,8 @@ func (p *Pipeline) rateClass(offset int64, now time.Time) rateClass {
 // counts the response's bytes against the limit.
 type pacer struct {
 	reader ratelimit.Reader
-	// permit is the rate limiter's decision about the request in flight. If both Limited and Backlog are set, the request is for the
-	// lagging partitions.
+	// permit is the rate limiter's decision about the request in flight: which partitions the request may contain, and how many bytes it
+	// may fetch.
 	permit  ratelimit.Permit
 	bytes   [classUrgent + 1]int // the bytes of the current response, by rateClass
 	turn    int                  // the index of the partition that comes first in the next request for the backlog
@@ -83,7 +84,8 @@ type pacer struct {
 	exempt  bool                 // zero_loss protects the fetcher's partitions
 }
 
-// admitsIdle reports whether the limit allows a request that is only for the fetch session's idle partitions.
+// admitsIdle reports whether the rate limit allows a Fetch that lists no partition. Such a Fetch still polls the caught-up partitions that
+// are in the fetch session.
 func (c *pacer) admitsIdle() bool { return c.hasIdle && c.permit.CaughtUp && !c.forBacklog() }
 
 func (c *pacer) forBacklog() bool { return c.permit.Limited && c.permit.Backlog }
@@ -100,8 +102,8 @@ func (c *pacer) admit(list []fetchPart, wait time.Duration, most int32, now time
 	for i := range list {
 		has[list[i].spec.class] = true
 	}
-	// The permit says whether a rate limit applies (Limited), and whether the limit has room for the lagging partitions (Backlog). If
-	// Backlog is still set after the following checks, this request is only for the lagging partitions.
+	// Ask the rate limiter what may be fetched. p.Limited says that a limit is set, and p.Backlog that the lagging partitions may be
+	// fetched now. Lagging partitions get a request of their own, so the switch below clears p.Backlog if other partitions must go first.
 	p := c.reader.Permit(now, has[classBacklog] && !has[classUrgent], most)
 	due := p.Backlog
 	switch {
@@ -167,7 +169,8 @@ func (c *pacer) prepay(a fetchPart, n int) bool {
 	return true
 }
 
-// chargeDifference counts the n bytes by which a response has exceeded the prepaid amount. n may be negative.
+// chargeDifference counts n more bytes against the rate limit. It corrects the estimate that prepay counted before a request, once the
+// response's real size is known. n is negative if the estimate was too high.
 func (c *pacer) chargeDifference(r rateClass, n int) {
 	c.permit = ratelimit.Permit{}
 	c.bytes = [classUrgent + 1]int{}

@@ -19,28 +19,32 @@ import (
 // last response's size, and reusable buffers.
 type requestState struct {
 	session fetchsession.Session
-	// sessionless builds the requests that use no fetch session. These are the requests for partitions suspected of breaking the
-	// connection, for a rate-limited backlog, and for partitions with transactions. A partition with transactions must receive every change
-	// of the last stable offset.
+	// sessionless builds the Fetch requests that use no fetch session. Those are the requests for:
+	//   - partitions with transactions, which need the current last stable offset in every response;
+	//   - partitions that lag under a rate limit;
+	//   - partitions that are suspected of breaking the connection.
 	sessionless   fetchsession.Session
 	confirmedAt   time.Time // when the partitions that a response omitted were last confirmed as unchanged
 	lastWasSmall  bool      // the last response was small, and left no records on the source
 	responseBytes int       // the size of the last response
 
-	idlePartitions map[partkey.Key]idlePartition // the idle partitions that the fetch session keeps requesting
-	mayAddIdle     bool                          // partitions may become idle after the next response
+	// idlePartitions are the caught-up partitions that get no records. They stay in the fetch session, and the fetcher skips them until a
+	// response contains them.
+	idlePartitions map[partkey.Key]idlePartition
+	mayAddIdle     bool // partitions may become idle after the next response
 
 	list []fetchPart // this field and the following ones only save allocations
 	want []fetchsession.Partition
 	body []byte
 }
 
-// confirmEvery bounds how often the partitions that a response omits are confirmed as unchanged, while other partitions get records. A
-// confirmed partition can then become idle.
+// confirmEvery limits the work for unchanged partitions, which a response in a fetch session omits. The fetcher still updates their
+// statistics, and checks whether it can skip them from now on. While responses contain records, it does so at most once in this interval.
 const confirmEvery = 100 * time.Millisecond
 
-// fetch sends one request and passes the response to the pipelines. It returns list, extended by the idle partitions that the response
-// contained. last is the highest index in that list that got records, or -1.
+// fetch sends one Fetch request for the partitions in list, and passes the response to their pipelines. The response may also contain
+// partitions that were only in the fetch session. fetch appends those to list, and returns the result. last is the index of the last
+// partition in the result that got records, or -1.
 func (f *fetcher) fetch(
 	ctx context.Context,
 	conn *kconn.Conn,
@@ -99,8 +103,9 @@ func (f *fetcher) encode(conn *kconn.Conn, list []fetchPart, kind fetchKind, wai
 			session = &f.sessionless
 		}
 		f.want = append(f.want, a.p.fetchPartition(a.spec, most))
-		// A new partition's first batch waits for a write to the ledger, and keeps its response in memory meanwhile. So each new partition
-		// gets only a small share of the response. One response then covers all partitions, and their ledger writes can share transactions.
+		// A new partition's first batch can't be written until the ledger has its leader epoch, and the whole response stays in memory
+		// meanwhile. So each new partition gets only a small share of the response. One response then covers all new partitions, and their
+		// ledger writes can be made together.
 		if a.spec.first {
 			f.want[i].MaxBytes = min(most, f.maxBytes()/int32(max(len(f.partitions()), 1)))
 		}
@@ -171,8 +176,9 @@ func (f *fetcher) dispatchResponse(
 		return list, last, err
 	}
 	if session == &f.session {
-		// The response confirms that the idle partitions are up to date. The confirmation is renewed only now, after the idle partitions
-		// that had changes have been activated and no longer use it.
+		// A partition that the response omits has not changed, so its copy is still up to date. f.confirmation stores that time once for
+		// all caught-up partitions that the fetcher skips. It is updated only now, because the partitions that did change had to stop using
+		// it first.
 		f.confirmation.renew(sent, now)
 	}
 	if last >= 0 && now.Sub(f.confirmedAt) < confirmEvery {
@@ -190,9 +196,9 @@ func (f *fetcher) dispatchResponse(
 			a.p.handleOmitted(a.token)
 			due.source = true
 		}
-		// A partition that is at the source's end and has no work becomes idle. The fetch session keeps requesting the partition, and the
-		// fetcher skips it until a response contains it. That needs a session on the broker, which f.sessionless doesn't create. mayAddIdle
-		// is false for partitions with transactions, and during the search for a partition that breaks the connection.
+		// If the partition is at the source's end and has no work, mark it as idle: the fetcher then skips it until a response contains it.
+		// That works only in a fetch session, where the broker keeps reading partitions that a request doesn't list. mayAddIdle rules out
+		// partitions with transactions, and times when a partition is suspected of breaking the connection.
 		canKeep := session == &f.session && f.mayAddIdle
 		if canKeep && session.AtEnd(i) && a.p.tryBecomeIdle(f, a, now) {
 			session.MarkIdle(i)
@@ -202,7 +208,8 @@ func (f *fetcher) dispatchResponse(
 	return list, last, nil
 }
 
-// appendReactivated activates the idle partitions that the response being read has contained so far, and appends them to list.
+// appendReactivated is called while a Fetch response is being read. The response may contain partitions that the fetcher was skipping as
+// idle, and that are therefore not in list. appendReactivated ends their idle state, and appends them to list.
 func (f *fetcher) appendReactivated(session *fetchsession.Session, list []fetchPart, sent time.Time) []fetchPart {
 	for i := len(list); i < session.Len(); i++ {
 		q := session.Requested(i)

@@ -45,8 +45,7 @@ const (
 	fetcherSide
 )
 
-// awake marks a pipeline that is running and not idle. Fetchers and writers serve only pipelines with this mark, which is a pipeline's only
-// [active.Reason].
+// awake is the flag of a pipeline that is running and not idle. Fetchers and writers serve only pipelines with this flag.
 const awake active.Reason = 1
 
 // activityState is the part of a partition's mirroring state that says which fetcher and which writer serve the partition, and whether they
@@ -79,8 +78,9 @@ func (p *Pipeline) moveTo(side int, l *brokerLoop) {
 	p.activate()
 }
 
-// activate ends the pipeline's idle state, and calls [Options].OnChange. It must be called for every change that doesn't come from a
-// broker's response. mu is held.
+// activate makes the fetcher and the writer serve an idle pipeline again, and calls [Options].OnChange. They skip idle pipelines, and would
+// not notice new work. So any code that changes the pipeline's state must call activate, unless it is handling a broker's response. mu is
+// held.
 func (p *Pipeline) activate() {
 	if v := p.confirmation; v != nil {
 		p.applyConfirmation()
@@ -110,8 +110,9 @@ func (p *Pipeline) Activate() {
 	p.activate()
 }
 
-// HaltKeepingIdle is like [Pipeline.Halt], but an idle pipeline stays idle in its fetch session, so that no goroutine has to process it.
-// The halted pipeline ignores all Fetch responses.
+// HaltKeepingIdle halts the pipeline like [Pipeline.Halt], but is cheaper for an idle pipeline, which is caught up and has no work. Such a
+// pipeline is only marked as halted: no goroutine is woken, and the partition stays in its fetch session. The halted pipeline ignores all
+// Fetch responses.
 func (p *Pipeline) HaltKeepingIdle() {
 	p.mu.Lock()
 	idle := p.confirmation != nil
@@ -164,7 +165,8 @@ func (p *Pipeline) spooling() bool {
 	return p.ws.Spools != nil && (p.txns.buffer != nil || p.txns.spool.start < p.txns.spool.end)
 }
 
-// Spooling reports whether the spool is in use. If so, a [Needs].Chore may become due just because time passes.
+// Spooling reports whether the partition's spool is in use. If so, the caller must poll [Pipeline.Needs], because writing or trimming the
+// spool can become due without any event.
 func (p *Pipeline) Spooling() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -182,7 +184,8 @@ func (p *Pipeline) tryBecomeIdle(f *fetcher, q *fetchPart, now time.Time) bool {
 	case p.confirmation != nil:
 		return false // The pipeline is idle already.
 	case p.token != q.token || !p.stats.LastFetch.Equal(now):
-		// The position was reset since the request (token), or the pipeline has ignored the response. So the response confirms nothing.
+		// The fetch offset was reset since the request, or the pipeline has ignored the response. So the response doesn't prove that the
+		// copy is up to date.
 		return false
 	case p.walk.Position != q.spec.offset:
 		return false // The fetch session would keep requesting a different offset than the pipeline's position.
@@ -201,8 +204,8 @@ func (p *Pipeline) tryBecomeIdle(f *fetcher, q *fetchPart, now time.Time) bool {
 	return true
 }
 
-// Audit describes the work that an idle pipeline has left, or returns "". An idle pipeline should have no work, so any description means
-// that some change has failed to activate the pipeline.
+// Audit checks that a partition which is skipped as idle really has nothing to do. It returns a description of any pending work, or "". A
+// description means a bug: some code has changed the pipeline without ending its idle state.
 func (p *Pipeline) Audit() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -212,10 +215,11 @@ func (p *Pipeline) Audit() string {
 	return p.whyNotIdle()
 }
 
-// A broker reads every partition of a fetch session for each request, so only a longer wait reduces its work for idle partitions. With
-// manyIdle or more partitions, the wait is therefore extended by up to maxExtraIdleWait. A new record still ends the wait at once. The
-// verdict's estimate of what a failover would lose grows by twice the extension. The estimate still stays far below the time after which
-// the source counts as not responding.
+// A broker reads every partition of a fetch session for each request, even the partitions that get no records. To reduce that work, a Fetch
+// for manyIdle or more such partitions extends its maximum wait by up to maxExtraIdleWait. A new record still ends the wait at once.
+//
+// The cost is that the verdict's estimate of how many seconds a failover would lose grows by twice the extension. The estimate still stays
+// far below the time after which the source counts as not responding.
 const (
 	manyIdle         = 1000
 	maxExtraIdleWait = 250 * time.Millisecond
@@ -237,7 +241,8 @@ type idlePartition struct {
 	since time.Time
 }
 
-// releaseActivated finds the pipelines that other goroutines have activated, and removes their idle mark in the fetch session.
+// releaseActivated makes the fetcher stop skipping the partitions whose idle state other goroutines have ended. The fetcher then handles
+// those partitions in its requests again.
 func (f *fetcher) releaseActivated() {
 	f.confirmation.mu.Lock()
 	activated := f.confirmation.activated
@@ -265,7 +270,8 @@ func (f *fetcher) activateAll() {
 	}
 }
 
-// ActivateUnconfirmed activates the idle pipelines whose fetcher has had no Fetch response after the given time.
+// ActivateUnconfirmed ends the idle state of the pipelines whose fetcher has had no Fetch response after the given time. Idle pipelines
+// count as up to date, and only regular responses confirm that they are.
 func (ws *Workers) ActivateUnconfirmed(since time.Time) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()

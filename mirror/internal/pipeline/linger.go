@@ -13,15 +13,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Small batches are gathered, and then queued as one merged batch. Normally they are queued at the end of each Fetch response. But while an
-// earlier batch is still unwritten, the batches of a small response linger, as in a Kafka producer. The next responses add to them. After a
-// pause of the destination, a single write then catches up. Each further write would add its round trip to the tail latency.
+// Small fetched batches are gathered, and then queued for writing as one merged batch. Normally that happens at the end of each Fetch
+// response. But while an earlier batch is still unwritten, the batches of a small response linger, as in a Kafka producer, and are merged
+// with those of the next responses. So if the destination stalls, one write is enough to catch up afterwards. Several writes would each add
+// a round trip to the tail latency.
 
 // mergeState holds a partition's small fetched batches while they are being gathered to be merged into one batch. They come after the last
 // batch in the write queue, and end at walk.Position.
 type mergeState struct {
-	// gathered keeps batches from one response to the next only while [Pipeline.awaitsWrite] is true. So a pipeline with an empty queue and
-	// no write in flight has nothing gathered.
+	// gathered holds the batches that are to be merged into one. It keeps them beyond the end of a Fetch response only while an earlier
+	// batch is queued or in flight.
 	gathered     chunks.Merger
 	responseBufs []*kconn.Buffer // the retained buffers that contain the gathered batches, in order
 	// skipped is a range of offsets without records that follows the gathered batches. It is unset if its Next is 0.
@@ -44,7 +45,7 @@ func tooMuchToLinger(responses []*kconn.Buffer) bool {
 	return len(responses) >= lingerResponses || size >= lingerBytes
 }
 
-// awaitsWrite reports whether a batch before the gathered batches has yet to be acknowledged. mu is held.
+// awaitsWrite reports whether any batch is in the write queue or in flight. Batches that still wait to be merged don't count. mu is held.
 func (p *Pipeline) awaitsWrite() bool {
 	return p.inflight != nil || slices.ContainsFunc(p.queue, func(it *queueItem) bool { return it.batch != nil })
 }
@@ -62,7 +63,8 @@ func (p *Pipeline) beginGathering(records []byte) {
 	p.gathered.HoleBase = p.walk.HoleBase
 	p.gathered.Boundary = 0
 	if p.rebuilding() {
-		// No batches are merged across the old log's end, because a mirror that copies from this cluster is most likely positioned there.
+		// The compacted partition is being written a second time. Another mirror may copy from this cluster, and has most likely reached
+		// the end of the first copy. No batches are merged across that offset, because a mirror can't resume in the middle of a batch.
 		p.gathered.Boundary = p.visibleTail.VEnd
 	}
 	if first, _, err := protocol.NextBatch(records); err == nil && first.LogAppendTime() {
@@ -91,8 +93,8 @@ func batchesUpTo(records []byte, end int64) int {
 // gather queues c, or keeps c to merge it with the following chunks. The caller must call endGathering after the last chunk. mu is held.
 func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 	p.gathered.Backlogged = p.backlogged() && p.mayMergeAcrossHoles()
-	// A chunk without a batch represents markers or aborted records. While the partition lags (Backlogged), batches are merged across such
-	// chunks. So the first such chunk after the gathered batches waits in p.skipped, because queueing it would end the merge.
+	// If c has no batch, it stands for markers or aborted records. Queueing c would end the current merge, but a lagging partition should
+	// merge across such offsets. So c is set aside in p.skipped, which has room for one.
 	mergesAcross := p.gathered.Backlogged && c.Batch == nil
 	if mergesAcross && p.gathered.Size() > 0 && p.skipped.Next == 0 {
 		p.skipped = c
@@ -122,7 +124,8 @@ func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 	return nil
 }
 
-// flush queues the gathered batches, and the skipped offsets that follow them. mu is held.
+// flush merges the batches that were collected for merging, and adds the result to the write queue. If markers or aborted records follow
+// those batches, flush also queues their offsets, so that mirroring moves past them. mu is held.
 func (p *Pipeline) flush() error {
 	skipped := p.skipped
 	p.skipped = chunks.Chunk{}
@@ -145,7 +148,8 @@ func (p *Pipeline) flushBatches() error {
 	}
 	open := c.Stamp.Flags&epoch.FlagOpen != 0
 	it := &queueItem{
-		batch: c.Batch, // a placeholder until the merge, because nil would mean offsets to skip
+		// This is a placeholder until the merged batch is built. It can't be nil, which marks an item without records.
+		batch: c.Batch,
 		base:  c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS,
 		open: open, openAt: open, size: size, merged: len(batches), buf: buf,
 	}
@@ -166,10 +170,11 @@ func (p *Pipeline) flushBatches() error {
 	return nil
 }
 
-// endGathering is called after the last chunk of a response. It queues the gathered batches, unless they may linger. mu is held.
+// endGathering is called at the end of a partition's part of a Fetch response. It merges the small batches that were collected, and queues
+// the result for writing. If the batches may wait for the next response, it does nothing. mu is held.
 func (p *Pipeline) endGathering() error {
-	// Only the batches of a small response may linger. Batches are queued at once if the source has transactions, or if offsets without a
-	// record follow the batches (skipped).
+	// The batches may wait for the next response, to be merged with its batches, only if this response is small. They never wait if the
+	// source has transactions, or if markers or aborted records follow them.
 	mayLinger := p.smallResponse != nil && p.txns.buffer == nil && p.skipped.Next == 0
 	if mayLinger && p.awaitsWrite() && !tooMuchToLinger(p.responseBufs) {
 		return nil // The batches must wait for an earlier write anyway, and the next responses can add to them meanwhile.
@@ -177,7 +182,8 @@ func (p *Pipeline) endGathering() error {
 	return p.flush()
 }
 
-// endLinger queues the batches that have waited for the write that was just acknowledged. mu is held.
+// endLinger is called when a write was acknowledged. Small batches may have been collected for merging during that write. If no earlier
+// batch is left to write, endLinger merges them and adds the result to the write queue. mu is held.
 func (p *Pipeline) endLinger() {
 	if p.gathered.Size() == 0 || p.awaitsWrite() {
 		return

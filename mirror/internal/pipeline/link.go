@@ -16,8 +16,8 @@ const (
 	// fewLanes is the smallest number of fetchers that keeps the network busy while one fetcher waits for its next response. If zero_loss
 	// protects some topics, the unprotected topics begin with this many fetchers.
 	fewLanes = 2
-	// farLanes is the number of fetchers for a distant broker. Several small responses are written and freed sooner than one large
-	// response.
+	// farLanes is the number of fetchers for a distant broker. With many fetchers, each response can be small. Small responses are written
+	// to the destination sooner than one large response, and so free their memory sooner.
 	farLanes = 16
 	// wideLanes is the raised number of fetchers for a distant broker. It applies while at least widenFrom fetchers have a backlog and are
 	// limited by a small TCP window, and for wideFor afterwards.
@@ -26,19 +26,21 @@ const (
 	wideFor   = time.Minute
 	// maxBusyConns bounds the connections that carry a backlog at once, counting the connections of both fetchers and rangeReaders.
 	maxBusyConns = 48
-	// laneBytes is a throughput, in bytes per round trip, that even the smallest socket buffers allow. So a connection that gets less than
-	// half of laneBytes is surely limited by the bandwidth.
+	// laneBytes is a throughput, in bytes per round trip, that even the smallest TCP window allows. If a connection gets less than half of
+	// that, the network's bandwidth must be the limit, and not the window.
 	laneBytes = 32 << 10
 )
 
-// link represents the network path to one source broker, as the partitions of one priority use it. It estimates how many parallel
-// connections the bandwidth can fill, and pools the extra connections. Its lock is taken after all other locks.
+// link holds what the fetchers of one source broker share. It estimates how many parallel connections are useful before the network's
+// bandwidth becomes the limit. It also pools the connections for fetching one partition in parallel. Each priority of partitions, such as
+// those that zero_loss protects, has its own link. Its lock is taken after all other locks.
 type link struct {
 	mu       sync.Mutex
 	capacity int // how many busy connections the bandwidth can fill
 	behind   int // the number of fetchers with a backlog
-	readers  int // the number of partitions that are fetched in parallel ranges
-	// widenedAt is when the number of fetchers last had to be raised to wideLanes. It is reset to zero after wideFor.
+	readers  int // the number of partitions that are each being fetched over several connections
+	// widenedAt is when the broker last needed extra fetchers, because a small TCP window slowed down most of its fetchers. It is zero
+	// while the broker has no extra fetchers.
 	widenedAt time.Time
 	rangeConnPool
 	tcpWindowEstimate
@@ -54,8 +56,8 @@ func (ws *Workers) linkTo(k laneKey) *link {
 	return ws.links[k]
 }
 
-// SetAnyProtected sets whether zero_loss protects any topic, on any instance. If so, the other topics get only as many connections as the
-// bandwidth can fill.
+// SetAnyProtected sets whether zero_loss protects any topic, on any instance. If so, the other topics get no more connections than raise
+// their throughput. Further connections would only take bandwidth from the protected topics.
 func (ws *Workers) SetAnyProtected(on bool) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -64,7 +66,8 @@ func (ws *Workers) SetAnyProtected(on bool) {
 	}
 }
 
-// maxLanes returns the number of fetchers among which the partitions of one priority and broker are divided. mu is held.
+// maxLanes returns among how many fetchers a source broker's partitions are divided. k names the broker, and the partitions' priority under
+// zero_loss. mu is held.
 func (ws *Workers) maxLanes(k laneKey) int {
 	if !ws.far[k.broker] {
 		return 1
@@ -79,7 +82,8 @@ func (ws *Workers) yieldsBandwidth(level priority.Level) bool {
 	return level != priority.Protected && ws.anyProtected.Load()
 }
 
-// lanes returns how many fetchers the link should have. yields says that bandwidth must be left to protected topics. mu is held.
+// lanes returns how many fetchers should read from the broker. If yields is true, the fetchers must leave bandwidth to the topics that
+// zero_loss protects. mu is held.
 func (l *link) lanes(yields bool) int {
 	switch {
 	case !l.widenedAt.IsZero() && (l.capacity >= wideLanes || !yields):
@@ -90,7 +94,8 @@ func (l *link) lanes(yields bool) int {
 	return farLanes
 }
 
-// changeLink calls change with the link's lock held. If the change alters the number of fetchers, changeLink has the partitions reassigned.
+// changeLink calls change under the lock of f.link, the state that the broker's fetchers share. If the broker then needs a different number
+// of fetchers, changeLink requests a new assignment of partitions to fetchers.
 func (f *fetcher) changeLink(change func(*link)) {
 	l := f.link
 	yields := f.ws.yieldsBandwidth(f.level)
@@ -103,7 +108,8 @@ func (f *fetcher) changeLink(change func(*link)) {
 	}
 }
 
-// resize adjusts the link's capacity to perTrip, the bytes that one busy connection has received in each round trip. mu is held.
+// resize updates l.capacity, the number of connections to the broker that are useful. perTrip is how many bytes one busy connection has
+// received in each round trip. A high value raises the capacity, and a low value lowers it. mu is held.
 func (l *link) resize(perTrip int) {
 	busy := l.behind + l.lent
 	fit := busy * perTrip / laneBytes
@@ -114,8 +120,8 @@ func (l *link) resize(perTrip int) {
 	}
 }
 
-// widen is called for a response that a small TCP window has slowed down. It raises the number of fetchers to wideLanes if most fetchers
-// have a backlog. mu is held.
+// widen is called for a response that a small TCP window has slowed down. If most of the broker's fetchers have a backlog, widen gives the
+// broker extra fetchers, and so more connections. mu is held.
 func (l *link) widen(now time.Time) {
 	if l.behind >= widenFrom && l.capacity >= wideLanes*3/4 && !l.backingOff(now) {
 		l.widenedAt = now
@@ -130,7 +136,8 @@ func (l *link) expire(now time.Time) {
 	l.closeIdle(now.Add(-idleFor))
 }
 
-// share returns how many connections each backlog may use. mu is held.
+// share returns how many connections to the broker one lagging partition may use. The connections are divided evenly among the lagging
+// fetchers and the partitions that are already fetched in parallel. mu is held.
 func (l *link) share(now time.Time) int { return l.maxConns(now) / max(l.behind+l.readers, 1) }
 
 func perTrip(bytes int, took, rtt time.Duration) int {

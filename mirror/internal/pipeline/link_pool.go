@@ -10,16 +10,17 @@ import (
 const (
 	// idleFor is how long an unused connection stays in the pool.
 	idleFor = 30 * time.Second
-	// backOffFor is how long a link uses fewer connections after the broker has refused or throttled a connection.
+	// backOffFor is how long the mirror uses fewer connections to a broker after the broker has refused or throttled a connection.
 	backOffFor = time.Minute
 )
 
 // rangeConnPool is a pool of extra connections to one source broker, over which several offset ranges of a partition are fetched in
 // parallel. The link's lock guards the pool.
 type rangeConnPool struct {
-	idle      []idleConn // the oldest first
-	lent      int
-	bound     int // bound is a reduced maximum number of connections. It applies for backOffFor after refusedAt.
+	idle []idleConn // the oldest first
+	lent int
+	// bound is a reduced maximum number of connections. It applies for a while after the broker has refused or throttled a connection.
+	bound     int
 	refusedAt time.Time
 }
 
@@ -38,8 +39,9 @@ func (l *link) maxConns(now time.Time) int {
 	return l.capacity
 }
 
-// backOff limits the link to half of the connections that are borrowed now. If the broker has max.connections.per.ip, the mirror would
-// otherwise use up the connections that Lockstep needs for its clients.
+// backOff is called when a connection to the broker has failed or was throttled. For a while, it limits the pool to half of the connections
+// that are in use now. If the broker has max.connections.per.ip, the mirror would otherwise use up the connections that Lockstep needs for
+// its clients.
 func (l *link) backOff(now time.Time) {
 	if !l.backingOff(now) || l.lent/2 < l.bound {
 		l.bound = l.lent / 2
@@ -49,8 +51,8 @@ func (l *link) backOff(now time.Time) {
 	l.closeIdle(now)
 }
 
-// handleDialError is called when a fetcher can't connect. If the link has extra connections, it backs off, because they may have caused the
-// error.
+// handleDialError is called when a fetcher can't connect. The cause may be the extra connections that the mirror has opened to the broker
+// for a backlog. If there are any, handleDialError reduces their number.
 func (l *link) handleDialError(now time.Time) {
 	if !l.widenedAt.IsZero() || l.lent+len(l.idle) > 0 {
 		l.backOff(now)

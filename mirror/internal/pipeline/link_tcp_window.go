@@ -10,16 +10,19 @@ import (
 // broker. The status warns of such a window. If the window is the limit, each connection keeps its throughput when more connections are
 // added.
 type tcpWindowEstimate struct {
-	window tcpwindow.Window // the best throughput of one connection during this backlog
+	// window is the estimated TCP window: the most bytes that one connection has lately received in a round trip.
+	window tcpwindow.Window
 	// keptRate is the share of recent responses that reached the best throughput although many connections were busy.
 	keptRate   float64
 	measuredAt time.Time
 }
 
-// estimateLifetime is how long the measurements stay valid without a new measured response. After that, the backlog counts as over.
+// estimateLifetime is how long the estimate of a broker's TCP window stays valid without a new measurement. Responses are measured only
+// while the mirror lags, so a longer gap means that the mirror has caught up.
 const estimateLifetime = 10 * time.Second
 
-// observeResponse adds a response to the estimate. The broker must not have waited for the response's records. mu is held.
+// observeResponse updates the estimate of the broker's TCP window with one response's size and duration. Call it only if the broker had the
+// records ready, because the duration must not include a long poll. mu is held.
 func (l *link) observeResponse(bytes int, took, rtt time.Duration, now time.Time) {
 	const weight, slack = 1.0 / 32, 1.3
 	if now.Sub(l.measuredAt) > estimateLifetime {
@@ -47,11 +50,12 @@ func (l *link) limitingTCPWindow(now time.Time) (none tcpwindow.Window) {
 	defer l.mu.Unlock()
 	switch {
 	case l.keptRate < 0.8:
-		return none // Too few responses have kept their throughput beside other connections, so the bandwidth may be the limit.
+		// Connections have often slowed down when many were busy. So the bandwidth may be the limit, rather than the TCP window.
+		return none
 	case now.Sub(l.measuredAt) > estimateLifetime:
 		return none // No response has been measured lately, so the backlog is over.
 	case l.window.Bytes < 2*laneBytes:
-		return none // Socket buffers hardly limit a connection to so little, so the bandwidth may be the limit.
+		return none // Real TCP windows are hardly ever this small, so the bandwidth may be the limit.
 	case l.window.Bytes > tcpwindow.Small:
 		return none // So large a window is not worth a warning.
 	}

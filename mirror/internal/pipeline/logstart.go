@@ -2,20 +2,20 @@ package pipeline
 
 import "time"
 
-// logStartState tracks how far the copy's log start offset may follow the source's. The copy's start is delayed until the consumer groups
-// no longer need the records below the source's start ([Config].DelaysStart).
+// logStartState tracks how far the copy's log start offset may rise after the source has deleted old records. The copy keeps those records
+// until the consumer groups no longer need them ([Config].DelaysStart).
 //
-// This state is not stored. The ledger contains only start offsets that were allowed. An instance that takes the partition over gets the
-// source's start with its first fetch.
+// This state is not stored: the ledger has only the copy's actual log start offset. An instance that takes the partition over gets the
+// source's log start offset with its first fetch.
 type logStartState struct {
 	allowed   int64 // the log start may move up to this offset
 	keepBelow int64 // the offset that was passed to KeepBelow
 	overtaken bool  // the source's log start lies above the next offset to mirror
 }
 
-// KeepBelow protects this log's records below offset from deletion. It is for a source that is itself a copy of this log, and that began
-// copying at offset. While the source's log still starts at offset, the source has deleted nothing, so this log doesn't follow the source's
-// start. With a negative offset, this log keeps all records.
+// KeepBelow protects this log's records below offset from deletion. Normally the mirror deletes the records below the source's log start
+// offset. But after a failback, the source may be a former copy of this log that only began at offset. So while the source's log still
+// starts there, nothing is deleted. With a negative offset, this log keeps all records.
 func (p *Pipeline) KeepBelow(offset int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -43,7 +43,8 @@ func (p *Pipeline) allowedStart() int64 {
 	return p.stats.SourceStart
 }
 
-// followStart makes the partition's goroutine move the copy's log start as far as is allowed. mu is held.
+// followStart makes the partition's goroutine raise the copy's log start offset towards the source's, up to [Pipeline.allowedStart]. mu is
+// held.
 func (p *Pipeline) followStart() {
 	if to := min(p.allowedStart(), p.tail.Position); to > p.log.Start {
 		p.todo.start = to
@@ -52,8 +53,8 @@ func (p *Pipeline) followStart() {
 	}
 }
 
-// AllowStart lets the copy's log start move up to start. fromSource says that the caller has just read start from the source, which matters
-// when the pipeline no longer fetches.
+// AllowStart lets the copy's log start offset rise up to start. If the caller has just read start from the source, it sets fromSource, and
+// start is also stored as the source's log start offset. A pipeline that no longer fetches would not learn that offset otherwise.
 func (p *Pipeline) AllowStart(start int64, fromSource bool) {
 	p.mu.Lock()
 	p.activate()
@@ -73,8 +74,9 @@ func (p *Pipeline) AllowStart(start int64, fromSource bool) {
 	}
 }
 
-// ReportOvertaken tells the pipeline that the source's log starts at start, above the next offset to mirror. first is true for the first
-// call, and for the first call after each successful fetch. passed reports whether the copy's log start may move to start.
+// ReportOvertaken tells the pipeline that the source has deleted records before they were mirrored: its log now begins at start. The result
+// first is true if this is the first report since the last successful fetch. The result passed is true if the copy's log start offset is
+// allowed to rise to start.
 func (p *Pipeline) ReportOvertaken(start int64) (first, passed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -55,8 +55,8 @@ func (m *Memory) get(ctx context.Context, pool *kconn.Pool, n int) (*kconn.Buffe
 	return b, nil
 }
 
-// getNoWait is like get, but never waits. It is for copies of data that is already counted: a waiting caller would keep that data in
-// memory, and might wait for ever.
+// getNoWait returns a buffer for n bytes at once, even if that exceeds the memory limit. It is for callers that copy fetched data. Such a
+// caller must not wait for free memory, because the original data occupies memory until the copy is made.
 func (m *Memory) getNoWait(pool *kconn.Pool, n int) *kconn.Buffer {
 	b := pool.Get(n)
 	c := int64(b.Cap()) // a reused buffer may be larger than n
@@ -92,9 +92,9 @@ func (m *Memory) acquire(ctx context.Context, n int64) error {
 	return context.Cause(ctx)
 }
 
-// reserve counts n bytes for a range, if the bytes are free now. Ranges are consecutive parts of one partition that are fetched in
-// parallel, and written in order. urgent says that the range is the next to be written. The later ranges occupy memory while they wait for
-// such a range.
+// reserve reserves n bytes for a range if they are free now, and reports whether it did. Ranges are consecutive parts of one partition that
+// are fetched in parallel, and written in order. urgent says that the range is the next to be written. An urgent range has precedence,
+// because later ranges can't free their memory before it has arrived.
 func (m *Memory) reserve(n int64, urgent bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -124,7 +124,8 @@ func (m *Memory) add(n int64) {
 // fits reports whether n bytes are free. mu is held.
 func (m *Memory) fits(n int64) bool { return m.used <= 0 || m.used+n <= m.Limit }
 
-// wake admits the waiting responses in order, as long as they fit. mu is held.
+// wake reserves memory for the Fetch responses that wait for it, in order of arrival, until the next response would exceed the limit. mu is
+// held.
 func (m *Memory) wake() {
 	for len(m.waiting) > 0 && m.fits(m.waiting[0].n) {
 		w := m.waiting[0]

@@ -16,38 +16,41 @@ func (p *Pipeline) merges() bool {
 		// hide that batch's earlier records, until they are mirrored again.
 		return false
 	case p.rebuilding():
-		// A compacted partition is being rebuilt. Another mirror that copies from this cluster may then have its position inside a newly
-		// merged batch. That mirror would have to go back to the batch's start, because a batch can only be appended whole (F8). Merging is
-		// worth that cost only with a long backlog, or with a very slow destination.
+		// A compacted partition is being written a second time, so merging would change batch boundaries that readers have already seen. If
+		// another mirror copies from this cluster, its next offset may then lie inside a batch. That mirror would have to go back to the
+		// batch's start, because a batch can only be appended whole (F8). Merging is worth that cost only with a long backlog, or with a
+		// very slow destination.
 		return p.gathered.Eager >= chunks.Compressed || p.backlogged()
 	}
 	return true
 }
 
-// Merges reports whether the partition's goroutine may merge the batches that it appends itself.
+// Merges reports whether small batches of this partition may be merged. It is for the partition's goroutine, which sometimes writes batches
+// without the pipeline.
 func (p *Pipeline) Merges() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.merges() && !p.mergeFailed
 }
 
-// longQueue is the queue length at which writing the batches one by one takes longer than fetching them again in order to merge them.
+// longQueue is the length of the write queue from which merging the queued batches is faster than writing them one by one. That includes
+// the time to fetch them again, because batches are merged only as they are fetched.
 const longQueue = 64
 
-// setMergeEagerness sets which kinds of batches are merged. eager is higher for a slower destination. At the level chunks.Compressed, even
-// compressed batches are merged.
+// setMergeEagerness sets which kinds of batches are merged. Merging costs CPU and saves round trips, so a slower destination gets a higher
+// level. At the level chunks.Compressed, even compressed batches are merged.
 //
 // Batches are merged as they are fetched, so the first batches may have been queued unmerged, before the destination's speed was known. A
-// long queue of such batches is dropped and fetched again. That happens only once, because the source's traffic may cost money. mu is held.
+// long queue of such batches is dropped and fetched again. That happens only once, because traffic from the source may be billed. mu is
+// held.
 func (p *Pipeline) setMergeEagerness(eager chunks.Eagerness) {
 	p.gathered.Eager = eager
-	// Fetching again pays only if writing the queue takes several times acrossHolesLag, the lag from which batches are merged across
-	// markers.
+	// Fetching the queued batches again to merge them pays only if writing them one by one would take long.
 	farBehind := len(p.queue) >= longQueue && p.writeTime()*time.Duration(len(p.queue)) >= 4*acrossHolesLag
 	mayRegather := farBehind && !p.regathered
 	if mayRegather && p.mayMergeAcrossHoles() && p.splitByHolesOrTimes() {
-		// Markers or holes have kept these batches apart, because the destination's speed was not known yet. The batches are fetched again,
-		// once, and can then be merged.
+		// Batches are merged across markers and holes only if writes are known to be too slow. These batches were queued before any write
+		// was measured. So they are fetched again, once, and can then be merged.
 		p.regathered = true
 		p.dropQueue()
 	}
@@ -74,8 +77,8 @@ func (p *Pipeline) setMergeEagerness(eager chunks.Eagerness) {
 const (
 	// shortQueue is the number of queued batches that keeps a writer busy until the next Fetch response arrives.
 	shortQueue = 4
-	// acrossHolesLag is the lag from which batches are merged across markers and holes. The lag is the time that writing the pending
-	// batches separately would take. At least acrossHolesMinBatches batches must also be pending, however slow the destination is.
+	// acrossHolesLag and acrossHolesMinBatches say when a partition is so far behind that its batches are merged across markers and holes.
+	// Writing the pending batches one by one must take at least acrossHolesLag, and at least acrossHolesMinBatches batches must be pending.
 	acrossHolesLag        = 500 * time.Millisecond
 	acrossHolesMinBatches = 8
 )
@@ -88,15 +91,16 @@ func (p *Pipeline) writeTime() time.Duration { return min(p.writeTimes[0], p.wri
 func (p *Pipeline) worthMerging(it *queueItem) bool {
 	run := chunks.Merger{Eager: p.gathered.Eager, Backlogged: p.mayMergeAcrossHoles(), MergeAppendTimes: p.gathered.MergeAppendTimes}
 	if it.logTime && (!run.Backlogged || !run.MergeAppendTimes) {
-		// Batches with LogAppendTime would lose their separate timestamps in a merge. So they are merged only if their records may get an
-		// extra header (Backlogged). All instances must also be new enough to restore each record's own timestamp (MergeAppendTimes).
+		// A batch with LogAppendTime has one timestamp for all its records, so a merge would lose the separate batches' timestamps. Such
+		// batches are merged only under two conditions. Merging must be allowed to add a header to each record, which run.Backlogged stands
+		// for here. And all instances must be new enough to restore each record's own timestamp (MergeAppendTimes).
 		return false
 	}
 	return it.size <= chunks.MergeMax/2 && run.WorthMerging(chunks.Chunk{Batch: it.batch})
 }
 
-// splitByHolesOrTimes reports whether the first two batches of a long queue are unmerged only because of markers, holes or their
-// LogAppendTime. mu is held.
+// splitByHolesOrTimes reports whether the first two queued batches could have been merged into one, except that a marker or a hole lies
+// between them, or that they use LogAppendTime. The queue must have at least two items. mu is held.
 func (p *Pipeline) splitByHolesOrTimes() bool {
 	a, b := p.queue[0], p.queue[1]
 	mergeable := p.worthMerging(a) && p.worthMerging(b) && a.epoch == b.epoch // A batch has only one leader epoch.
@@ -104,10 +108,10 @@ func (p *Pipeline) splitByHolesOrTimes() bool {
 	return mergeable && (a.vEnd < b.base || a.logTime)
 }
 
-// enoughSmallQueued reports whether so many small batches are queued that further batches should wait. Only batches that are queued
-// together are merged. If each batch were queued on arrival, the queue would grow for as long as batches arrive faster than they are
-// written. Each queued batch also delays all later records by a round trip, so one batch is enough if the source responds quickly. mu is
-// held.
+// enoughSmallQueued reports whether the write queue has enough small batches to keep the writer busy. If so, further batches should stay on
+// the source or in the transaction buffer for now. They are then queued together, which is the only way to be merged. Queued one by one,
+// they could arrive faster than they are written, and each would delay all later records by a round trip. If the source responds quickly,
+// one queued batch keeps the writer busy. mu is held.
 func (p *Pipeline) enoughSmallQueued() bool {
 	n := len(p.queue)
 	// The source is quick if its last response was small and came from a near broker, and the partition has no transactions.
@@ -125,8 +129,8 @@ func (p *Pipeline) enoughSmallQueued() bool {
 	return p.worthMerging(p.queue[0]) && p.worthMerging(p.queue[n-1])
 }
 
-// mayMergeAcrossHoles reports whether batches may be merged across markers and holes. The merged batch then has holes, so each of its
-// records gets an extra header. mu is held.
+// mayMergeAcrossHoles reports whether batches may be merged although markers or holes lie between them. A broker numbers a batch's records
+// consecutively, so each record of such a merged batch needs an extra header for its source offset. mu is held.
 func (p *Pipeline) mayMergeAcrossHoles() bool {
 	if !p.merging || p.mergeFailed {
 		return false // Merging is not allowed now, or has failed for this partition.
@@ -137,8 +141,9 @@ func (p *Pipeline) mayMergeAcrossHoles() bool {
 	return p.compacted || !p.ws.Tuning.NoNewHeaders
 }
 
-// backlogged reports whether writing the pending batches separately would take at least acrossHolesLag. Many quick writes can add up to
-// that time, just as a few slow writes can. mu is held.
+// backlogged reports whether the partition is so far behind that batches should be merged even across markers and holes. That is the case
+// if writing the pending batches one by one would take at least the duration acrossHolesLag. The cause may be many batches, or slow writes.
+// mu is held.
 func (p *Pipeline) backlogged() bool {
 	n := len(p.queue) + max(p.releasedBatches, p.sourceBatches)
 	return n >= acrossHolesMinBatches && p.writeTime()*time.Duration(n) >= acrossHolesLag
@@ -178,9 +183,9 @@ func (p *Pipeline) limitedByDistance() bool {
 	return max(p.writeTimes[0], p.writeTimes[1]) < 2*p.ws.DestPool.RoundTrip()
 }
 
-// handleMergeFailure drops the queue and turns merging off after a merged batch has failed. One of the source's batches, or their combined
-// size, may have caused the error. The batches are then written one by one, so that an error names the right batch. If the merged batch was
-// large, smaller merges are tried first. None of the queued batches has been appended. mu is held.
+// handleMergeFailure is called when a merged batch could not be built or was rejected. It drops the queue, none of which has been appended,
+// so that the batches are fetched again. The first time that a large merged batch fails, later merges are only kept smaller. Otherwise
+// merging is turned off, so that an error names the source's batch that causes it. mu is held.
 func (p *Pipeline) handleMergeFailure(it *queueItem, err error) {
 	defer p.dropQueue()
 	if it.size > chunks.MergeMax && !p.gathered.KeepSmall {

@@ -25,14 +25,14 @@ type Needs struct {
 
 	// The following fields are set only while the pipeline is running.
 
-	// Inspect is a range that another writer has filled in a compacted log. No batch is sent until the range is passed back in
-	// [Done].Inspected.
+	// Inspect is a range of a compacted log that somebody other than the mirror has written. Compaction could keep those records and delete
+	// mirrored ones. No batch is sent until the range is passed back in [Done].Inspected.
 	Inspect *ForeignRange
 	// VisibleTail says that a compacted partition is about to be rebuilt in a second log. The pipeline needs the end of the old log, which
 	// clients see meanwhile. Nothing is fetched until that end is passed in [Done].VisibleTail.
 	VisibleTail bool
-	// ReplaceLog says that the rebuilt copy of a compacted partition may be far enough to replace the log that clients see. No write is in
-	// flight.
+	// ReplaceLog applies while a compacted partition is written a second time, and clients still read the first copy. It says that the
+	// second copy may now be complete, and ready to replace the first. No write is in flight.
 	ReplaceLog bool
 	// EndCheck says that the end of the copy must be checked against the source. Nothing is fetched until the check is passed back in
 	// [Done].Checked. No batch is queued or in flight, so the end of the copy doesn't move.
@@ -43,12 +43,12 @@ type Needs struct {
 	LogStart int64
 }
 
-// HaltReason says why the mirroring of a partition has halted itself: the destination's log may not end at the expected offset, for example
-// after a lost response or a new leader. The end of the log must be read again before mirroring resumes.
+// HaltReason says why the mirroring of a partition has halted itself. The usual cause is that the end of the destination's log has become
+// uncertain, as after a lost response or a change of the leader. The end of the log must be read again before mirroring resumes.
 type HaltReason struct {
 	Why string // a short word, for metrics
-	// Force says that the recovery must begin a new range of the log in the ledger, with a new generation number, even if the log is
-	// unchanged.
+	// Force makes mirroring resume in a new range of the log, even if the log looks unchanged. The ledger then hides the earlier batches
+	// that must not be shown, such as a batch that has landed at the wrong offset.
 	Force bool
 	// Truncate says that the source has a batch at TruncateAt that overlaps the end of the copy. The copy must be truncated to that offset.
 	Truncate   bool
@@ -63,7 +63,8 @@ type Epoch struct {
 }
 
 // EndCheck is a request to check whether the source partition still has the last mirrored records, or whether the copy must be truncated.
-// It arises when a Fetch response suggests that the logs have diverged, or when an old source has a new leader.
+// It arises when a Fetch response suggests that the logs have diverged. If the source's Fetch version is below 12, it also arises for each
+// new leader.
 type EndCheck struct {
 	Kind  EndCheckKind
 	Epoch int32 // for Diverging
@@ -87,8 +88,9 @@ const (
 type pendingNeeds struct {
 	err      error
 	endCheck *EndCheck
-	start    int64      // the log start may move up to this offset
-	wokenFor *queueItem // the partition's goroutine was already woken to store this item's leader epoch in the ledger
+	start    int64 // the log start may move up to this offset
+	// wokenFor is the queued item whose leader epoch the partition's goroutine was last woken to store in the ledger, or nil.
+	wokenFor *queueItem
 }
 
 // Needs returns what the pipeline waits for.
@@ -119,27 +121,30 @@ func (p *Pipeline) Needs() Needs {
 	return n
 }
 
-// Done reports to a [Pipeline] which of its requested work the partition's goroutine has completed, and how the log has changed. It is the
-// argument of [Pipeline.Advance]. Changes of the ledger entry are passed separately, and the zero value only makes the pipeline re-read
-// that entry.
+// Done lists the work that a partition's goroutine has completed for the partition's [Pipeline], and how the log has changed. It is the
+// argument of [Pipeline.Advance].
+//
+// A changed ledger entry is passed with [Pipeline.SetLedgerEntry] instead. An empty Done then makes the pipeline act on the new entry.
 type Done struct {
-	// Inspected is the range from [Needs].Inspect, if the range contains nothing harmful or a recovery has dealt with it.
+	// Inspected passes back [Needs].Inspect, a range of the log that somebody other than the mirror has written. It says that those records
+	// no longer endanger mirrored ones under compaction, so writing may continue.
 	Inspected *ForeignRange
 	// VisibleTail is the end of the log that clients see while a compacted partition is rebuilt.
 	VisibleTail *ledger.Tail
-	// Compared says that the source still has all records that clients see, so [Needs].ReplaceLog can wait.
+	// Compared says that the source was checked, and still has all records that clients see. An incomplete second copy of a compacted
+	// partition then must not replace the first yet. So [Needs].ReplaceLog is not set for that copy for a second.
 	Compared bool
 	// ReplacedLog says that the rebuilt log has replaced the old log in the ledger, and that clients may see the rebuilt log's end.
 	ReplacedLog bool
-	// Checked is the check from [Needs].EndCheck, if the copy needs no truncation. CheckedEpoch is the epoch of the source's leader that
-	// confirmed this.
+	// Checked passes back [Needs].EndCheck if the source still has the last mirrored records, so that fetching may continue. CheckedEpoch
+	// is the epoch of the source's leader that confirmed this.
 	Checked      *EndCheck
 	CheckedEpoch int32
 	// Postponed is the check from [Needs].EndCheck, if the check should come up again in a second.
 	Postponed *EndCheck
 
-	// TruncatedAt is the offset to which the log was truncated. The pipeline then assumes that clients have read no record above this
-	// offset.
+	// TruncatedAt is the offset to which the log was truncated. It becomes the new [Snapshot].MaxVisible, so a consumer that is beyond this
+	// offset no longer waits for the truncated records to come back.
 	TruncatedAt *int64
 	// Settled says that all writes of unknown outcome are now hidden from clients, in case they have landed.
 	Settled bool
@@ -158,8 +163,8 @@ type TxnBufferAction uint8
 const (
 	KeepTxnBuffer TxnBufferAction = iota
 	DropTxnBuffer                 // the buffer's records are fetched again
-	// ParkTxnBuffer sets the buffer aside when a compacted partition begins to be rebuilt. A failover would abandon the rebuild, and then
-	// need the buffer.
+	// ParkTxnBuffer sets the buffer aside when a compacted partition begins to be written a second time. A failover would abandon the
+	// second copy, and append the buffer's committed records to the first copy.
 	ParkTxnBuffer
 	DropAllTxnBuffers // also drops a buffer that was set aside
 )
@@ -198,9 +203,9 @@ func (p *Pipeline) Advance(d Done) {
 	if d.VisibleTail != nil {
 		p.visibleTail = *d.VisibleTail
 	}
-	// A compacted partition is rebuilt in a second log. When the rebuild begins (VisibleTail), the end of the old log is published. When
-	// the second log has replaced the old log (ReplacedLog), the new end is published. A halted pipeline publishes the new end when it is
-	// started.
+	// While a compacted partition is written a second time, clients read the first copy. This instance's proxy must know where the visible
+	// copy ends. So it is told when the second copy begins (VisibleTail), and when that copy replaces the first (ReplacedLog). A halted
+	// pipeline reports the replacement when it is started.
 	if d.VisibleTail != nil || (d.ReplacedLog && p.running) {
 		p.publish()
 	}
@@ -209,7 +214,8 @@ func (p *Pipeline) Advance(d Done) {
 	}
 }
 
-// applyLogChanges resets the state that the changes in d have made invalid. mu is held.
+// applyLogChanges applies the fields of d that describe changes of the log: a truncation, the hiding of writes with an unknown outcome, or
+// a new copy from the start. It also drops or sets aside the transaction buffer, as d says. mu is held.
 func (p *Pipeline) applyLogChanges(d Done) {
 	if d.TruncatedAt != nil {
 		p.maxVisible = *d.TruncatedAt
@@ -233,7 +239,8 @@ func (p *Pipeline) applyLogChanges(d Done) {
 	}
 }
 
-// Fail sets [Needs].Err. The partition's goroutine calls Fail with nil once it has handled the error.
+// Fail reports an error that stops the pipeline from fetching and writing, and wakes the partition's goroutine. That goroutine finds the
+// error in [Needs].Err. Once it has handled the error, it clears the error with Fail(nil).
 func (p *Pipeline) Fail(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

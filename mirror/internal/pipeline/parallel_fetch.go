@@ -21,8 +21,8 @@ import (
 const (
 	// minRangeBacklog is the smallest backlog, in bytes, that is worth fetching in parallel ranges over extra connections.
 	minRangeBacklog = 2 << 20
-	// minRangeConns is the smallest number of connections with which parallel ranges are faster than one fetcher, whose responses are
-	// larger.
+	// minRangeConns is the smallest number of connections with which fetching a partition in parallel pays. With fewer, a single fetcher is
+	// as fast, because it gets larger responses.
 	minRangeConns = 3
 	// rangesPerConn is how many ranges may be fetched ahead for each connection. With fewer ranges, connections would pause behind a slow
 	// range, and TCP would repeat its slow start.
@@ -39,8 +39,9 @@ const (
 )
 
 // rangeReader fetches one partition's backlog from a distant source broker in parallel, as consecutive offset ranges over several
-// connections, and passes the ranges on in order. Only the goroutine that calls run may use it. Of its fetcher, it uses only the link and
-// the fields that never change.
+// connections. It passes the ranges on in order. Only the goroutine that calls run may use it.
+//
+// The fetcher that has started it, f, keeps running. So the rangeReader may use only f.link and those fields of f that never change.
 type rangeReader struct {
 	f         *fetcher
 	p         *Pipeline
@@ -48,11 +49,13 @@ type rangeReader struct {
 	truncates bool
 	pace      pacer
 
-	token      uint64
-	requests   map[*ranges.Range]*rangeRequest // one request for each range of the plan
-	inFlight   int                             // the number of requests whose result has not yet been read from the channel responses
-	responses  chan *rangeRequest
-	until      time.Time // after this time, only the gaps between ranges are requested
+	token     uint64
+	requests  map[*ranges.Range]*rangeRequest // one request for each range of the plan
+	inFlight  int                             // the number of requests whose result has not yet been read from the channel responses
+	responses chan *rangeRequest
+	// until is when the reader stops requesting further ranges. Afterwards, it only fetches the offsets that are still missing between the
+	// ranges it has.
+	until      time.Time
 	progressAt time.Time // when a response last arrived or was passed to the pipeline
 	offsets    highestOffsets
 }
@@ -83,7 +86,9 @@ func (p *Pipeline) queueIsLow() bool {
 	return p.queued < minRangeBacklog
 }
 
-// beginRanges takes the pipeline from its fetcher. It returns false if the pipeline already has a rangeReader, or could not use one.
+// beginRanges marks the partition as being fetched over several connections by a rangeReader, so that its usual fetcher skips it. It
+// returns false if the partition is already marked, if the source's leader epoch is unknown, or if the rate limit has lately delayed the
+// partition.
 func (p *Pipeline) beginRanges() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -177,8 +182,8 @@ func (r *rangeReader) step(ctx context.Context) bool {
 				continue
 			}
 		}
-		// If the log has many more bytes per offset than estimated, the ranges fetched ahead are far from the position, and would occupy
-		// memory for too long.
+		// The ranges are chosen from an estimate of the log's bytes per offset. If the estimate was far too low, the fetched ranges lie far
+		// ahead of the next offset to mirror. They would occupy memory for too long, so the reader ends.
 		if r.plan.BytesAhead(spec.offset) > 4*float64(r.memory().Limit) {
 			return false
 		}
@@ -191,15 +196,17 @@ func (r *rangeReader) step(ctx context.Context) bool {
 		if r.inFlight > 0 {
 			return true // Responses are still to come.
 		}
-		// No request is in flight. The rangeReader continues only if it has fetched ranges left (plan), or the pipeline's queue is full. It
-		// ends after a time without progress, because its ranges occupy memory.
+		// No request is in flight. The reader continues only if fetched ranges still wait to be passed on, or if the pipeline's queue is
+		// full. It ends after a time without progress, because its ranges occupy memory.
 		awaitsPipeline := r.plan.Len() > 0 || state == fetchFull
 		return awaitsPipeline && time.Since(r.progressAt) < timeout
 	}
 }
 
-// passOn gives a fetched range to the pipeline, whose next fetch is described by spec. passOn drops a range that may come from a diverged
-// log, after an election on the source. That range is then requested again with the pipeline's last leader epoch, which the broker checks.
+// passOn gives the pipeline the response for one offset range. spec describes the Fetch that the pipeline would send next.
+//
+// After an election on the source, the response may not continue the records that the pipeline has. If passOn can't rule that out, it drops
+// the response. The range is then requested again with LastFetchedEpoch set, so that the broker reports any divergence.
 func (r *rangeReader) passOn(q *rangeRequest, spec fetchSpec) {
 	defer r.forget(q)
 	checked := q.spec.offset == spec.offset && q.spec.lastEpoch == spec.lastEpoch
@@ -273,7 +280,7 @@ func (r *rangeReader) requestRange(ctx context.Context, next *ranges.Range, spec
 	r.inFlight++
 	go func() {
 		q.err = r.fetch(ctx, q)
-		r.responses <- q // This send can't block for ever, because rangeReader.end receives all outstanding requests.
+		r.responses <- q // This send can't block for ever, because the reader waits for all of these goroutines before it ends.
 	}()
 	return true
 }
@@ -313,8 +320,9 @@ func (r *rangeReader) handleResponse(q *rangeRequest) bool {
 	}
 	r.offsets.raise(q)
 	r.progressAt = time.Now()
-	// Old brokers may send records beyond the last stable offset (KAFKA-9807), so the rangeReader ends in that case. A higher last stable
-	// offset from another response would otherwise make those records count as committed.
+	// Old brokers may send records beyond the last stable offset (KAFKA-9807). Returning false then ends the parallel fetching. Otherwise
+	// those records could count as committed, because each response is passed on with the highest last stable offset of all parallel
+	// responses.
 	return q.To <= q.response.LastStableOffset
 }
 

@@ -5,9 +5,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ranges"
 )
 
-// join appends to q the small fetched ranges that follow q without a gap or an overlap. Only the batches of one response are merged, so
-// each small range would otherwise take its own round trip to the destination. Transactional batches need no joining, because they are
-// merged when they leave the transaction buffer.
+// join combines the small responses for consecutive offset ranges of a partition: it appends the records that directly follow q to q's
+// response. The pipeline merges small batches only within one response. Without join, each small response would need its own Produce
+// request. Transactional batches don't need this, because they are buffered until their markers arrive, and are merged then.
 func (r *rangeReader) join(q *rangeRequest) {
 	run := []*rangeRequest{q}
 	size := q.Size

@@ -52,7 +52,8 @@ func (r *rangeReader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 	if err := q.conn.WaitThrottle(ctx); err != nil {
 		return err
 	}
-	// A range never waits for memory, because the later ranges would keep their memory meanwhile.
+	// This response must not wait for free memory. The responses for later offsets may hold that memory, and can't free it before this
+	// response has been passed on.
 	q.conn.Alloc = func(_ context.Context, n int) (*kconn.Buffer, error) {
 		room := max(int64(kconn.Room(n)), q.reserved)
 		if room > q.reserved && !r.memory().reserve(room-q.reserved, true) {

@@ -30,9 +30,9 @@ type Options struct {
 	Producers       *producers.Table // observes the header of every batch of the source
 	// Wake tells the partition's goroutine to read the pipeline's [Needs]. Wake must not block, and is called under the pipeline's lock.
 	Wake func()
-	// OnChange is called for every change of the pipeline that doesn't come from a fetcher or a writer. awake says whether fetchers and
-	// writers now serve the pipeline, which they don't while it is halted or idle. OnChange must not block, is called under the pipeline's
-	// lock, and may be nil.
+	// OnChange is called when the pipeline's state changes other than by fetching or writing, as when it starts, halts or gets a new
+	// leader. awake is true if the pipeline is now running and not idle. OnChange must not block, is called under the pipeline's lock, and
+	// may be nil.
 	OnChange func(awake bool)
 }
 
@@ -64,7 +64,8 @@ type Pipeline struct {
 	// rec is the partition's ledger entry. It is never modified, and only the partition's goroutine replaces it. It is not nil while the
 	// pipeline runs.
 	rec *ledger.PartitionState
-	// log is the log in rec that the pipeline writes to. While a compacted partition is rebuilt, that is the new copy.
+	// log is the part of rec that describes the log to which the pipeline writes. While a compacted partition is written a second time, it
+	// describes the second copy.
 	log  *epoch.Log
 	live *ledger.LocalState // publishes the end of the log to this instance's proxy
 
@@ -84,7 +85,7 @@ type Pipeline struct {
 	prio            priorityState // zeroloss_priority.go
 }
 
-// New returns a halted pipeline, which ws drives until it is closed.
+// New returns a halted pipeline for one partition. The workers ws fetch and write for the pipeline until [Pipeline.Close] is called.
 func New(ws *Workers, o Options) *Pipeline {
 	p := &Pipeline{
 		ws: ws, topic: o.Topic, partition: o.Partition, compacted: o.Compacted,
@@ -147,7 +148,8 @@ func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
 		// The destination's topic has a different id now, so it may have a different log.
 		p.haltForRecovery(HaltReason{Why: "leader_epoch"})
 	case dst.Epoch != p.log.Open().PEpoch:
-		// Clients see new batches only if the broker writes them under the leader epoch that the ledger entry expects (F4a, F4b).
+		// The destination has had an election, and may have lost records. To prevent gaps, Lockstep hides batches that are written under
+		// another leader epoch than the ledger has. So the ledger must be updated before the next write (F4a, F4b).
 		p.haltForRecovery(HaltReason{Why: "leader_epoch"})
 	}
 }
@@ -157,16 +159,16 @@ func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
 type StartPoint struct {
 	Tail   destlog.Tail
 	Leader conns.Leader // the destination's leader at the time when Tail was read
-	// Fresh says that the ledger entry was just changed to hide all earlier writes of unknown outcome from clients. The entry then has a
-	// new generation.
+	// Fresh says that no earlier write with an unknown outcome can become visible any more, because the ledger entry was just changed to
+	// hide such writes.
 	Fresh bool
 	// CaughtUp is when this or a former owner of the partition had last caught up with the source, or zero.
 	CaughtUp time.Time
 }
 
-// Start makes a halted pipeline run. New batches are labelled with the newest generation number in the ledger entry, which makes them
-// visible to clients. No write may be in flight. If the destination's leader has changed since the end of the log was read, the pipeline
-// halts again at once, with a [HaltReason].
+// Start makes a halted pipeline run. No write may be in flight. Each new batch gets the ledger entry's newest generation number in its
+// header, because clients see new batches only if they have that number. If the destination's leader has changed since the end of the log
+// was read, the pipeline halts again at once, with a [HaltReason].
 func (p *Pipeline) Start(from StartPoint) {
 	defer p.wakeWorkers()
 	p.mu.Lock()
@@ -182,7 +184,8 @@ func (p *Pipeline) Start(from StartPoint) {
 	p.txns.written = txnbuffer.Start{}
 	p.txns.safe = txnbuffer.Start{}
 	if p.reachedEndAt.IsZero() && !from.CaughtUp.IsZero() {
-		// A partition that was caught up on another instance still counts as caught up, and so keeps its precedence under the rate limit.
+		// The rate limit serves caught-up partitions first. A partition that was caught up on another instance still counts as caught up
+		// here.
 		p.reachedEndAt = time.Now()
 	}
 	if from.Fresh {
@@ -209,8 +212,9 @@ func (p *Pipeline) Start(from StartPoint) {
 	p.publish()
 }
 
-// Halt stops fetching and writing, and drops the queue and all [Needs] except an error. A write in flight continues, and the partition's
-// goroutine is woken when the write has ended. Halt reports whether the pipeline was running.
+// Halt stops fetching and writing, and drops the queued batches. It withdraws the work that the pipeline has requested from the partition's
+// goroutine, but a pending error is still reported. A write in flight continues, and the goroutine is woken when the write has ended. Halt
+// reports whether the pipeline was running.
 func (p *Pipeline) Halt() (wasRunning bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -221,7 +225,8 @@ func (p *Pipeline) Halt() (wasRunning bool) {
 	return wasRunning
 }
 
-// halt marks the pipeline as halted, and drops the queue and all needs except an error. mu is held.
+// halt marks the pipeline as halted, and drops the queued batches. It withdraws the work that was requested from the partition's goroutine,
+// but keeps a pending error. mu is held.
 func (p *Pipeline) halt() {
 	p.running = false
 	p.todo = pendingNeeds{err: p.todo.err}
@@ -246,8 +251,9 @@ func (p *Pipeline) abandon() {
 	}
 }
 
-// haltForRecovery halts the pipeline with a reason, until the partition's goroutine has read the log again. The halt and the reason are set
-// under one lock. So in between, no batch is sent, and the end of the log is not stored in the ledger. mu is held.
+// haltForRecovery halts the pipeline with a reason, until the partition's goroutine has read the end of the log again. The halt takes
+// effect together with the reason, under one lock. So once the log's end is in doubt, no batch is sent, and that end is not stored in the
+// ledger. mu is held.
 func (p *Pipeline) haltForRecovery(d HaltReason) {
 	if p.running {
 		p.abandon()
@@ -323,7 +329,7 @@ func (p *Pipeline) wakeWorkers() {
 	}
 }
 
-// publish makes the acknowledged end of the log visible to this instance's proxy. mu is held.
+// publish tells this instance's proxy where the copy ends. Only batches that the destination has acknowledged count. mu is held.
 func (p *Pipeline) publish() {
 	p.ws.changes.Add(1)
 	p.notifyProgress()

@@ -22,7 +22,8 @@ import (
 // the log, the batch in flight, and writes whose outcome is unknown.
 type writeProgress struct {
 	dst conns.Leader
-	// gen is the generation number that is put into each new batch's header. The ledger entry says which generations clients see.
+	// gen is a number that is put into each new batch's header. Lockstep shows a batch only if the ledger entry has the same number for
+	// that part of the log. So a new number hides delayed writes.
 	gen          int16
 	tail         destlog.Tail // the end of the log as the destination has acknowledged it
 	recent       recentTails
@@ -30,13 +31,16 @@ type writeProgress struct {
 	expected     int64      // the base offset that the broker should give the next batch
 	inflightBase int64      // the value of expected when inflight was sent
 	firstUnsure  int64      // the inflightBase of the first write with an unknown outcome, or -1
-	// unsureInvalid says that the write at firstUnsure must be hidden from clients, even if that write is in the log.
+	// unsureInvalid says that the write at firstUnsure has landed but is faulty, and must be hidden from clients. Either the destination
+	// has lost the batches before it, or has replaced its timestamps.
 	unsureInvalid bool
 	// maxVisible is an offset above which no record was ever shown to clients. It is -1 until this instance has fetched the partition from
 	// the source.
-	maxVisible      int64
-	unexamined      *ForeignRange  // another writer's range that may contain only markers (repair_direct_writes.go)
-	foreign         *ForeignRange  // the newest range that another writer has filled
+	maxVisible int64
+	// unexamined is a short range of offsets that the mirror didn't write. It has yet to be read, to see whether it has records or just
+	// harmless transaction markers.
+	unexamined      *ForeignRange
+	foreign         *ForeignRange  // the newest range of offsets that somebody other than the mirror has written
 	produceFailures int            // refused writes in a row
 	oversized       oversizedBatch // a large batch that was in flight when connections broke
 	writeNotBefore  time.Time      // no write is sent before this time
@@ -85,10 +89,13 @@ func (p *Pipeline) applyProduceResponse(it *queueItem, a *kmsg.ProduceResponseTo
 		p.produceFailures++
 		return true
 	case produce.Rejected: // The batch was not appended, and won't be until a setting changes.
-		// The error is stored for the verdict, so that the verdict gives the same advice during retries as when the partition is FAILED.
+		// The partition's goroutine restarts a failed pipeline after a while. The error is stored so that the verdict keeps giving the same
+		// advice during those attempts.
 		rejection := produce.RejectionError(a.ErrorCode, a.ErrorMessage, it.size)
 		p.exposure.SetWriteError(rejection)
-		if it.merged > 0 { // Sent separately, the batches may be accepted, or the error will name the right batch.
+		if it.merged > 0 {
+			// The rejected batch was merged from several batches of the source. Those may be accepted separately. If not, the error will
+			// name the batch that causes it.
 			p.handleMergeFailure(it, kerr.ErrorForCode(a.ErrorCode))
 			return false
 		}
@@ -129,7 +136,8 @@ func (p *Pipeline) applyProduceResponse(it *queueItem, a *kmsg.ProduceResponseTo
 	return false
 }
 
-// confirm advances the acknowledged end of the log over a batch that was appended at the broker's offset base. mu is held.
+// confirm records that the destination has acknowledged a batch, and makes that batch the end of the copy. base is the offset that the
+// broker has given the batch. mu is held.
 func (p *Pipeline) confirm(it *queueItem, base int64) {
 	now := time.Now()
 	p.tail = destlog.Tail{
@@ -166,7 +174,8 @@ func (p *Pipeline) confirm(it *queueItem, base int64) {
 	case len(p.queue) == 0:
 		p.publishStatus()
 	case p.queue[0].batch != nil:
-		p.ensureEpochStored(p.queue[0]) // This wakes the partition's goroutine if the next batch begins a new leader epoch.
+		// If the next batch begins a new leader epoch, this wakes the partition's goroutine to store the epoch in the ledger.
+		p.ensureEpochStored(p.queue[0])
 	}
 }
 
@@ -197,9 +206,10 @@ type oversizedBatch struct {
 	times int
 }
 
-// A broker closes the connection, without an error code, when a request exceeds its socket.request.max.bytes. Each retry would need a
-// recovery, which changes the ledger entry. A batch above oversizedBytes is therefore retried in a request of its own. The partition fails
-// when the batch has broken oversizedMaxTries connections in a row.
+// A broker closes the connection, without an error code, when a request exceeds its socket.request.max.bytes. If the connection breaks
+// while a batch above oversizedBytes is in flight, the batch is retried in a request of its own, to see whether it is the cause. The
+// partition fails when the batch has broken oversizedMaxTries connections in a row. Endless retries would be costly, because each one
+// changes the ledger entry.
 const (
 	oversizedBytes    = 1 << 20
 	oversizedMaxTries = 3
@@ -236,11 +246,13 @@ func (p *Pipeline) handleDisconnect(broker int32) {
 	}
 }
 
-// indexBatch adds an acknowledged batch to the proxy's indexes of offsets and timestamps, which saves the proxy requests to the broker. v
-// is the batch's source offset, and at is the broker's offset. mu is held.
+// indexBatch adds an acknowledged batch to the proxy's indexes of offsets and timestamps, so that the proxy needs fewer lookups at the
+// broker. v is the batch's offset on the source, and at is its offset on the destination's broker. mu is held.
 func (p *Pipeline) indexBatch(v, at, maxTS int64) {
 	if p.rebuilding() {
-		return // While a compacted partition is rebuilt, clients see the old log, so the new batches are not indexed.
+		// A compacted partition is being written a second time. Clients still read the first copy, so the second copy's batches are not
+		// indexed.
+		return
 	}
 	p.live.Sample(v, at)
 	p.live.Times(func(t *epoch.TimeIndex) { t.Add(at, maxTS) })

@@ -21,35 +21,43 @@ type queueState struct {
 	queue  []*queueItem
 	queued int // bytes
 	// refillAt is above 0 if the queue was full. A finished write then wakes the fetcher only once the queue is down to this size.
-	refillAt        int
-	walk            chunks.Cursor    // where the queue and the gathered batches end
-	awaitsOpenUntil bool             // walk.Open.Until must be set from the next high watermark
-	merging         bool             // merging is allowed for the newest response
-	mergeFailed     bool             // merging has failed for this partition, and stays off
-	refetched       bool             // the queue was fetched again once, to merge its batches for a slow destination
-	regathered      bool             // the queue was fetched again once, to merge its batches across holes
-	releasedBatches int              // about how many batches the transaction buffer is passing to the queue right now
-	sourceBatches   int              // about how many batches the source has, counted from the start of the newest response
-	writeTimes      [2]time.Duration // how long the last two writes took
-	takenAt         time.Time        // when the batch in flight was handed to its writer
+	refillAt int
+	walk     chunks.Cursor // where the queue and the gathered batches end
+	// awaitsOpenUntil says that transactions of unknown extent may be open. The next Fetch response's high watermark then gives the offset
+	// up to which that is assumed.
+	awaitsOpenUntil bool
+	merging         bool // merging is allowed for the newest response
+	mergeFailed     bool // merging has failed for this partition, and stays off
+	// refetched says that the queue was once dropped and fetched again, because the destination is slow and batches are merged only as they
+	// are fetched.
+	refetched       bool
+	regathered      bool // the queue was fetched again once, to merge its batches across holes
+	releasedBatches int  // about how many batches the transaction buffer is passing to the queue right now
+	// sourceBatches is the estimated number of batches from the start of the newest Fetch response to the source's end.
+	sourceBatches int
+	writeTimes    [2]time.Duration // how long the last two writes took
+	takenAt       time.Time        // when the batch in flight was handed to its writer
 }
 
 // queueItem is an entry in a partition's queue of writes to the destination. It is a batch to write or, if batch is nil, a range of source
 // offsets without records that mirroring only has to skip.
 type queueItem struct {
-	batch   protocol.Batch // once ready is set, the batch's header contains its source offset and epoch
-	buf     *kconn.Buffer  // holds batch
-	ready   bool           // the batch is prepared and can be sent, or there is no batch
-	base    int64          // the first source offset
-	vEnd    int64          // the source offset after the batch
-	next    int64          // vEnd, or the end of the skipped offsets that follow
-	count   int64
-	epoch   int32
-	open    bool // a source transaction is open at vEnd
-	openAt  bool // a source transaction is open at next, after any skipped markers
-	maxTS   int64
-	size    int
-	dropped bool  // the item has left the queue, so the recodePool's result is discarded
+	batch protocol.Batch // once ready is set, the batch's header contains its source offset and epoch
+	buf   *kconn.Buffer  // holds batch
+	ready bool           // the batch is prepared and can be sent, or there is no batch
+	base  int64          // the first source offset
+	vEnd  int64          // the source offset after the batch
+	// next is the source offset at which mirroring continues after this item. It is above vEnd if markers or aborted records follow the
+	// batch.
+	next   int64
+	count  int64
+	epoch  int32
+	open   bool // a source transaction is open at vEnd
+	openAt bool // a source transaction is open at next, after any skipped markers
+	maxTS  int64
+	size   int
+	// dropped says that the item was removed from the queue. If its batch is still being re-encoded or merged, the result is discarded.
+	dropped bool
 	err     error // the recodePool's error; fails the partition when the item reaches the head
 	alone   bool  // must be the only batch of its request
 	logTime bool  // the batch has LogAppendTime
@@ -63,8 +71,8 @@ func (it *queueItem) free() {
 	}
 }
 
-// recentTails is a sample of the end offsets that the destination has recently acknowledged for a partition. If the destination loses the
-// newest batches, recovery reads the log forward from one of these offsets.
+// recentTails is a sample of the end offsets that the destination has recently acknowledged for a partition. If the destination loses its
+// newest batches, the mirror must find the last batch that has survived. It then reads the log forward from one of these offsets.
 type recentTails struct{ l []destlog.Tail }
 
 const (
@@ -83,7 +91,7 @@ func (r *recentTails) add(t destlog.Tail) {
 	r.l = append(r.l, t)
 }
 
-// dropFrom forgets the log ends above the broker's offset p.
+// dropFrom removes the samples that lie above p, an offset of the destination's broker.
 func (r *recentTails) dropFrom(p int64) {
 	for len(r.l) > 0 && r.l[len(r.l)-1].P > p {
 		r.l = r.l[:len(r.l)-1]
@@ -108,7 +116,9 @@ func (p *Pipeline) dropQueue() {
 		p.walk.Position = p.tail.Position
 		p.walk.Epoch = p.tail.Epoch
 		p.walk.HoleBase = p.tail.ChainEnd
-		if p.tail.Gen != p.gen { // No visible batch has been written since the ledger entry began the current range of the log.
+		if p.tail.Gen != p.gen {
+			// The mirror writes to a new range of the log, as after a truncation, and that range has no batch yet. So the next hole is
+			// measured from the range's first offset.
 			p.walk.HoleBase = p.vStart()
 		}
 		p.walk.Floor = max(p.tail.VEnd, p.vStart())
@@ -124,9 +134,11 @@ func (p *Pipeline) dropQueue() {
 	}
 }
 
-// forgetOpen is called when it is not known which transactions are open at walk.Position. Every batch then counts as inside a transaction,
-// up to the source's end offset in the next response. All earlier transactions have their markers below that end offset, because
-// applyFetchResponse accepts no response whose last stable offset is below the position.
+// forgetOpen is called when it is not known which transactions are open at the next offset to fetch. To be safe, a transaction is assumed
+// to be open up to the source's end offset in the next Fetch response.
+//
+// Any earlier transaction has ended by that offset. If one were still open, the last stable offset would be below the fetch offset, and
+// applyFetchResponse rejects such a response.
 func (p *Pipeline) forgetOpen() {
 	p.walk.Open.Until = math.MaxInt64
 	p.awaitsOpenUntil = true
@@ -214,9 +226,9 @@ func (p *Pipeline) pop() {
 	p.queue = p.queue[1:]
 }
 
-// ensureEpochStored reports whether head's leader epoch is the newest epoch in the partition's ledger entry. If not, it wakes the
-// partition's goroutine to store the epoch. It wakes the goroutine only once for each head, so that the goroutine can pause after a failed
-// write to the ledger.
+// ensureEpochStored reports whether the partition's ledger entry has the leader epoch of head, the queue's first item, as its newest epoch.
+// If not, it wakes the partition's goroutine to store the epoch. It does so only once for each item, because repeated wake-ups would cut
+// short the goroutine's back-off after a failed write to the ledger.
 func (p *Pipeline) ensureEpochStored(head *queueItem) bool {
 	if p.log.Chain.Newest() == head.epoch {
 		p.todo.wokenFor = nil // the pointer would keep the batch's memory alive
@@ -269,8 +281,9 @@ func (p *Pipeline) takeBatch(broker int32, room int, now time.Time) (*queueItem,
 	case !p.ensureEpochStored(it):
 		return nil, conns.Leader{}, false // A leader epoch must be stored in the ledger before its first batch is written.
 	case p.producers.MustWait(it.vEnd):
-		// With zero_loss, the batch's producer id and sequence are stored on the destination first. Otherwise a crash could lose them,
-		// and the producer's retry after a failover would be written twice (W3).
+		// A mirrored batch doesn't keep its producer id and sequence. So with zero_loss, the batch waits until they are stored in a
+		// separate topic, the journal. Otherwise a crash could lose them, and the producer's retry after a failover would be written twice
+		// (W3).
 		return nil, conns.Leader{}, false
 	}
 
@@ -297,7 +310,9 @@ func (p *Pipeline) maySend(broker int32, now time.Time) bool {
 	case p.replacingLog:
 		return false // The log of a compacted partition is being replaced with its rebuilt copy, whose end must not move meanwhile.
 	case p.uninspected != nil:
-		return false // Another writer's records must be inspected first, because compaction may keep them in place of mirrored ones (H1).
+		// Somebody other than the mirror has written to the log. Compaction could keep those records and delete mirrored ones with the same
+		// keys, so that must be checked first (H1).
+		return false
 	case p.dst.Broker != broker:
 		return false // Another broker leads the partition.
 	case now.Before(p.writeNotBefore):
@@ -309,8 +324,8 @@ func (p *Pipeline) maySend(broker int32, now time.Time) bool {
 	return true
 }
 
-// epochsEnd returns the end offset of the queued batches that follow the given item in the same leader epoch. takeBatch uses it to raise
-// maxVisible once for all of those batches. mu is held.
+// epochsEnd returns the end offset of the queued batches that follow the given item in the same leader epoch. takeBatch uses it to record,
+// once for all of those batches, how far clients may have read. mu is held.
 func (p *Pipeline) epochsEnd(it *queueItem) int64 {
 	end := it.vEnd
 	for _, next := range p.queue {

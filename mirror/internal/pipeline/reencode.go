@@ -36,7 +36,9 @@ type recodeJob struct {
 	stamp protocol.Stamp
 	bufs  []*kconn.Buffer // hold the batches, and are retained while the job lives
 
-	smallResponse *smallResponse // If smallResponse is set, the finished job releases it instead of waking the writer directly.
+	// smallResponse, if set, counts the unfinished merges of one Fetch response. The job then doesn't wake the writer itself: the writers
+	// are woken when the last of those merges has finished.
+	smallResponse *smallResponse
 }
 
 func newRecodePool() *recodePool { return &recodePool{wake: make(jobs.WakeChan, 1)} }
@@ -84,8 +86,8 @@ func (s *recodePool) work(ctx context.Context) {
 		case ok && ctx.Err() != nil:
 			j.release()
 			if j.smallResponse != nil {
-				// Other waves may still be running. Their batches from the same Fetch response are not written until this reference is
-				// released.
+				// The batches of one Fetch response are written only when all its merges have ended, so this job must count as ended. Waves
+				// share their fetchers, and the response may have batches of waves that are still running.
 				j.smallResponse.release(j.p.ws)
 			}
 			s.busy.Add(-1)
@@ -124,7 +126,7 @@ func (j recodeJob) run(rec *protocol.Recoder) {
 	}
 }
 
-// encode builds the batch to write, in a buffer that counts against Memory.
+// encode builds the batch to write. The returned buffer holds the batch, and counts against limits.mirror_memory.
 func (j recodeJob) encode(rec *protocol.Recoder) (out protocol.Batch, buf *kconn.Buffer, err error) {
 	memory := j.p.memory()
 	pool := j.p.ws.Source.Pool

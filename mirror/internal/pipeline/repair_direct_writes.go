@@ -14,17 +14,18 @@ import (
 // destination broker's offsets. The mirrored batch after the range begins at source offset V.
 type ForeignRange struct{ From, To, V int64 }
 
-// Unexpected offsets between two mirrored batches raise the alarm that somebody writes directly to the brokers. But they can be harmless
-// markers. Clients may leave open transactions behind when they move to the other cluster. The coordinator aborts those later, and writes
-// the markers into a log that is mirrored again by then. So a range of at most fewMarkers offsets is read before it raises the alarm.
+// If a batch lands at a higher offset than expected, somebody may be writing directly to the destination's brokers, which raises an alarm.
+// But the offsets in between may be harmless abort markers. Clients can leave open transactions on a cluster when they move away, and the
+// coordinator may abort those after a failback has made the log a copy. So if at most fewMarkers offsets lie in between, they are read
+// first, and raise no alarm if all are markers.
 const (
 	fewMarkers = 8
 	// examineWait is the timeout for reading such a range, because the other work of the partition's goroutine waits meanwhile.
 	examineWait = time.Second
 )
 
-// handleForeignRange handles a range of the log that another writer has filled. A short range is read first, because it may contain only
-// markers. A long range is counted and logged as a foreign write at once. mu is held.
+// handleForeignRange handles a range of the destination's log that the mirror didn't write. A long range is logged and counted in the
+// metrics at once. A short range is read first, because it may contain only harmless transaction markers. mu is held.
 func (p *Pipeline) handleForeignRange(s *ForeignRange) {
 	p.foreign = s
 	if p.unexamined != nil || s.To-s.From > fewMarkers {
@@ -40,8 +41,8 @@ func (p *Pipeline) countForeignWrite(s *ForeignRange) {
 	p.slog.Warn("something else was written into the mirrored partition", "from", s.From, "to", s.To)
 }
 
-// countUnexamined counts a range as a foreign write if a failover came before the range was examined. A needless alarm is better than a
-// missed one. mu is held.
+// countUnexamined is called at a failover. If offsets that the mirror didn't write still wait to be checked, it reports them as a direct
+// write to the brokers. They may be harmless markers, but a needless alarm is better than a missed one. mu is held.
 func (p *Pipeline) countUnexamined() {
 	if p.unexamined != nil {
 		p.countForeignWrite(p.unexamined)
@@ -49,7 +50,8 @@ func (p *Pipeline) countUnexamined() {
 	}
 }
 
-// examine reads the unexamined range, and counts it as a foreign write unless it is known to contain only markers.
+// examine reads p.unexamined, a short range of the destination's log that the mirror didn't write. Unless the range proves to contain only
+// transaction markers, examine reports it as a direct write to the brokers.
 func (p *Pipeline) examine(ctx context.Context) error {
 	p.mu.Lock()
 	s, dst := p.unexamined, p.dst

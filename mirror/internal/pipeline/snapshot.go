@@ -13,13 +13,15 @@ import (
 // use it for the status and for decisions about the partition.
 type Snapshot struct {
 	Stats
-	Running      bool
-	Queued       int  // the bytes that wait to be written
-	Busy         bool // a batch is queued or in flight
-	InFlight     bool
-	Limited      bool   // the rate limit has lately delayed the partition
-	Distant      bool   // the network latency to the destination limits the throughput
-	WhyNotMerged string // why a long queue of small batches is not merged, or ""
+	Running  bool
+	Queued   int  // the bytes that wait to be written
+	Busy     bool // a batch is queued or in flight
+	InFlight bool
+	Limited  bool // the rate limit has lately delayed the partition
+	Distant  bool // the network latency to the destination limits the throughput
+	// WhyNotMerged says why many small batches are written one by one, instead of being merged into larger ones. It is "" if that is not
+	// the case.
+	WhyNotMerged string
 	CheckingEnd  bool   // the end of the copy has yet to be checked against the source
 	Error        string // the last error; empty after a success
 
@@ -27,27 +29,30 @@ type Snapshot struct {
 
 	Expected int64        // the base offset that the broker should give the next batch
 	Tail     destlog.Tail // the end of the log as the destination has acknowledged it; zero before the first Start
-	// FetchedEnd is the source offset below which all committed records have been fetched. A failover would keep those records even if the
-	// source were unreachable.
+	// FetchedEnd is the source offset below which all committed records have been fetched. A failover can append those records from memory
+	// or from the spool, even if the source is unreachable.
 	FetchedEnd int64
 	// DurableEnd is the source offset below which all committed records are in the destination's log or in the spool, and so outlive the
 	// process.
 	DurableEnd int64
-	// MaxVisible is an offset above which no client has read a record. It is -1 until the source has responded.
+	// MaxVisible is an offset above which no client has read a record from the copy. Its first value is the source's end offset, so it is
+	// -1 until the source has responded.
 	MaxVisible int64
-	// VisibleTail is the end of the log that clients see while a compacted partition is rebuilt. Its field Known is false until
-	// [Done].VisibleTail has been passed.
+	// VisibleTail is set while a compacted partition is written a second time. It is the end of the first copy, which clients still read.
+	// Its field Known is false until the partition's goroutine has given that end to [Pipeline.Advance].
 	VisibleTail     ledger.Tail
 	SourceDrainedAt time.Time // when the source last had no further records for this log, or zero
-	// DurableAsOf is the latest time at which all of the source's records were below DurableEnd. It is never later than SourceDrainedAt,
-	// and is earlier while a transaction is open. The source then has no further records to fetch, but the committed records behind the
-	// transaction are only in memory.
+	// DurableAsOf says how recent the durable copy is: every record that the source had at that time is below DurableEnd. It is never later
+	// than SourceDrainedAt. It is earlier while a transaction is open, because the committed records behind that transaction are fetched,
+	// but are only in memory.
 	DurableAsOf time.Time
-	Uninspected *ForeignRange // another writer's range that has yet to be inspected ([Needs].Inspect)
-	Foreign     *ForeignRange // the newest range that another writer has filled, or nil
+	// Uninspected is a range of a compacted log that somebody other than the mirror has written. It has yet to be checked for records that
+	// compaction could keep in place of mirrored ones ([Needs].Inspect).
+	Uninspected *ForeignRange
+	Foreign     *ForeignRange // Foreign is the newest range of offsets that somebody other than the mirror has written, or nil.
 
-	// PassedStart is the highest log start offset that was passed to [Pipeline.AllowStart]. AllowedStart is the offset up to which the log
-	// start may move now.
+	// PassedStart is the highest offset that was given to [Pipeline.AllowStart]. AllowedStart is the offset up to which the copy's log
+	// start offset may rise now. It also depends on the source's log start offset, and on [Pipeline.KeepBelow].
 	PassedStart, AllowedStart int64
 
 	Stall     *ledger.TxnStall // nil unless a transaction on the source has been open for long
@@ -57,9 +62,11 @@ type Snapshot struct {
 // TxnBufferState describes, at one moment, a partition's transaction buffer, in which fetched batches wait for their transactions' markers.
 // It says whether the buffer exists, is complete or is full, and how much of it is in the spool.
 type TxnBufferState struct {
-	Open     bool  // the partition has a transaction buffer
-	Whole    bool  // the buffer has tracked every open transaction from its first record on
-	Drained  bool  // the buffer is Whole, all of it is in the log, and no transaction is open at its end
+	Open  bool // the partition has a transaction buffer
+	Whole bool // the buffer has tracked every open transaction from its first record on
+	// Drained says that the buffer is Whole, that its records are all written to the destination, and that no transaction is open after
+	// them.
+	Drained  bool
 	Full     bool  // the buffer has no more memory
 	Spooled  int64 // the buffer's bytes that are in the spool
 	SpoolErr error // why the spool can't be written now
@@ -115,9 +122,9 @@ func (p *Pipeline) snapshot() Snapshot {
 	if s.SourceDrainedAt.Before(s.DurableAsOf) {
 		s.DurableAsOf = s.SourceDrainedAt
 	}
-	// The status blames the source's TCP window only if the fetches lag although the destination keeps up. The destination keeps up if no
-	// batch waits to be written. While the partition is fetched over several connections, a queue below half its limit also counts as
-	// keeping up.
+	// The status warns that the source's TCP window slows the mirror down, but only if fetching lags while the destination keeps up. The
+	// destination keeps up if no batch waits to be written. While the partition is fetched over several connections, it is enough that the
+	// write queue is less than half full.
 	behind := p.running && p.walk.Position < p.stats.SourceEnd
 	destKeepsUp := !s.Busy || (p.fetchesRanges && p.queued < maxRangeQueueBytes/2)
 	if behind && destKeepsUp {
@@ -143,8 +150,9 @@ func (p *Pipeline) Measure(f func(Snapshot, *exposure.Meter)) {
 	f(p.snapshot(), &p.exposure)
 }
 
-// WriteHistory returns the pipeline's information about its past writes, which a recovery needs to read the log again. The caller must set
-// the field Known, because the caller may have written to the log itself since the last Start.
+// WriteHistory returns what the pipeline knows about its past writes. After an error, that shows where to begin reading the destination's
+// log to find its last batch. The result's field Known, which says whether Tail can be trusted, is left to the caller. Only the caller
+// knows whether it has written to the log itself since the last Start.
 func (p *Pipeline) WriteHistory() destlog.WriteHistory {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -160,7 +168,8 @@ func (p *Pipeline) WriteHistory() destlog.WriteHistory {
 	return m
 }
 
-// SetError replaces the error that the status shows. [Pipeline.ReportError] doesn't replace a pinned error until the next Halt.
+// SetError replaces the error that the status shows. If pinned is true, [Pipeline.ReportError] can't overwrite the error until
+// [Pipeline.Halt] is called.
 func (p *Pipeline) SetError(text string, pinned bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -33,8 +33,9 @@ const (
 	spoolWait = 10 * time.Second
 	// spoolRetryPause is how long the spool is left alone after a failure.
 	spoolRetryPause = 5 * time.Second
-	// spoolTrimEvery is the interval at which unused entries are deleted from the spool. The mirror's position is stored in the ledger much
-	// more often. So an instance that takes the partition over still finds the spool's entry for the stored position.
+	// spoolTrimEvery is the interval at which entries are deleted from the spool. An entry is deleted only after it has been unused for a
+	// whole interval. The mirror stores its position in the ledger several times in that interval. So an instance that resumes at the
+	// stored position still finds the entries that it needs.
 	spoolTrimEvery = 30 * time.Second
 	// handOverWait is how long writing the spool may delay the hand-over of a partition to another instance.
 	handOverWait = 2 * time.Second
@@ -44,8 +45,9 @@ const (
 // history and the version of the ledger entry at the time of the write, so that outdated records can be ignored.
 type spoolKey struct {
 	V int `json:"v"`
-	// Lineage and Owner are copied from the partition's ledger entry when the record is written. Lineage is the id of one unbroken history
-	// of the log. Owner counts the writes of the ledger entry, so an instance that mirrors the partition later has a higher number.
+	// Lineage and Owner are copied from the partition's ledger entry when the record is written. Lineage is a random id of the log, which
+	// changes when the log's history starts anew. Owner is the version number of the ledger entry. It orders the instances that have
+	// mirrored the partition, because a later instance has a higher number.
 	Lineage string `json:"lineage"`
 	Owner   int64  `json:"owner"`
 	txnbuffer.Entry
@@ -55,10 +57,11 @@ type spoolKey struct {
 // write or deletion.
 type spoolState struct {
 	start, end int64
-	unused     int64 // no entry below this offset has been needed since trimAt was set
-	trimAt     time.Time
-	err        error // why the last write or trim failed
-	retryAt    time.Time
+	// unused is the offset up to which the next trim may delete. The entries below it were already unneeded at the last trim.
+	unused  int64
+	trimAt  time.Time
+	err     error // why the last write or trim failed
+	retryAt time.Time
 }
 
 // ErrSpoolGone says that the spool, or an entry of it, does not exist.
@@ -90,10 +93,11 @@ func (p *Pipeline) spoolJob() func(context.Context) error {
 	_, size := t.buffer.Spooled()
 	switch now := time.Now(); {
 	case now.Before(t.spool.retryAt):
-		// The spool is not retried yet after a failure.
+		// The back-off after a failure of the spool is not over yet.
 	case t.spool.start < p.spoolUnused() && now.After(t.spool.trimAt) && !p.rebuilding():
-		// The oldest entries are no longer needed. They stay while a compacted partition is rebuilt, because a failover would continue in
-		// the old log, and may need them. Trimming comes before writing, so that a spool which can't be trimmed doesn't grow.
+		// The spool's oldest entries can be deleted. That is done before any write, so that a spool which can't be trimmed doesn't grow.
+		// Nothing is deleted while a compacted partition is written a second time, because a failover would return to the first copy, which
+		// may need the entries.
 		return p.trimSpool
 	case t.buffer == nil || size >= p.ws.Tuning.SpoolMaxBytes:
 		// There is nothing to write, or the spool has reached its limit.
@@ -122,8 +126,8 @@ func (p *Pipeline) spoolUnused() int64 {
 	return p.txns.spool.end
 }
 
-// spoolDone stores the outcome of a write or a trim. A failure doesn't stop the mirror, which continues for as long as it has memory. mu is
-// held.
+// spoolDone stores the outcome of a request to the spool. After a failure, mirroring goes on, and keeps the waiting records in memory for
+// as long as they fit. mu is held.
 func (p *Pipeline) spoolDone(err error) {
 	s := &p.txns.spool
 	if err != nil {
@@ -153,7 +157,8 @@ func (p *Pipeline) withSpool(
 		case err == nil:
 			return nil
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
-			// The error is not wrapped, because a missing right on the spool must not fail the partition.
+			// The error is not wrapped, because callers fail the partition at an authorisation error. A missing right on the spool must not
+			// have that effect.
 			return fmt.Errorf("the destination refuses Lockstep the topic %s: "+
 				"grant its user Create, Alter, Describe, Read, Write and Delete on topics with the prefix %s", topic, spoolTopicPrefix)
 		case !kerr.IsRetriable(err) || ctx.Err() != nil:
@@ -209,8 +214,9 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	return true
 }
 
-// HandOver writes the transaction buffer of a halted pipeline to the spool, because the source may be gone when another instance takes the
-// partition over. No [Needs].Chore may be running.
+// HandOver writes the batches that wait for their transactions' markers to the spool, because the source may be gone when another instance
+// takes the partition over. The pipeline must be halted, and the caller must not run other I/O on the spool ([Needs].Chore) at the same
+// time.
 func (p *Pipeline) HandOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
@@ -225,7 +231,8 @@ func (p *Pipeline) HandOver(ctx context.Context) {
 	}
 }
 
-// trimSpool deletes the spool's entries that were already unused at the previous call of trimSpool.
+// trimSpool deletes the spool's entries that the mirror no longer needs. It deletes only entries that were already unneeded at the previous
+// call, because another instance that takes over may resume at a slightly older offset.
 func (p *Pipeline) trimSpool(ctx context.Context) error {
 	p.mu.Lock()
 	s := &p.txns.spool
@@ -295,8 +302,8 @@ func (p *Pipeline) load(ctx context.Context, w *txnbuffer.Buffer, s txnbuffer.Sp
 	return nil
 }
 
-// loadWanted reads from the spool the range that the queue waits for. If the read fails and the source is reachable, the records are
-// fetched from the source again.
+// loadWanted reads the next batches to be written back from the spool into memory. If the read fails and the source is reachable, the
+// records are fetched from the source again.
 func (p *Pipeline) loadWanted(ctx context.Context) error {
 	p.mu.Lock()
 	w := p.txns.buffer
@@ -325,8 +332,9 @@ func (p *Pipeline) loadWanted(ctx context.Context) error {
 	return nil
 }
 
-// RestoreTxnBuffer rebuilds the transaction buffer from the spool, which instances wrote while they mirrored the partition earlier. The
-// parameter at is the end of the destination's log, and only the entries beyond that end are used.
+// RestoreTxnBuffer rebuilds the buffer of batches that wait for their transactions' markers. It reads them from the spool, where they were
+// stored while the partition was mirrored earlier. at says where the destination's log ends, and only the batches after that offset are
+// restored.
 func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at txnbuffer.Start) error {
 	if p.ws.Spools == nil {
 		return nil
@@ -375,8 +383,8 @@ func (p *Pipeline) replaySpool(ctx context.Context, replay *txnbuffer.Replay, re
 	owner := rec.CutAt
 	for from := start; from < end && err == nil; from += step {
 		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
-			// An entry from before the log's last truncation is ignored. An entry is also ignored if its instance had lost the partition,
-			// and the next instance has already written to the spool.
+			// Ignore an entry that was written before the log's last truncation. Also ignore a delayed write of an instance that had
+			// already lost the partition. Such an entry has a lower Owner than an entry before it.
 			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Add(key.Entry, at) {
 				owner = key.Owner
 				for b := range txnbuffer.Batches(key.Batches) {

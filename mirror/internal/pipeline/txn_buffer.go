@@ -22,21 +22,22 @@ import (
 // for their commit or abort markers, and the spool that takes the buffer's overflow.
 type txnState struct {
 	buffer *txnbuffer.Buffer // nil while the source has no transactions
-	// parked is the transaction buffer of the old log, set aside while a compacted partition is rebuilt. A failover abandons the rebuild,
-	// and continues with this buffer.
+	// parked is used while a compacted partition is written a second time. It is the transaction buffer of the first copy. A failover
+	// abandons the second copy, and continues with this buffer.
 	parked *txnbuffer.Buffer
 	wanted *txnbuffer.SpoolRef // a range that must be read from the spool before the queue can continue
 	spool  spoolState
-	// written is where the log ended at the last call of [Pipeline.ConfirmSameLeader], and safe is where the log ended at the call before
-	// that. The buffer keeps the batches above safe. Both fields are zero for a new buffer and after a Start.
+	// written is where the log ended at the last call of [Pipeline.ConfirmSameLeader], and safe is where it ended one call earlier. Only
+	// the batches below safe were surely written before the newest metadata was read. An election on the destination may have hidden later
+	// batches, so the buffer keeps those. Both fields are zero for a new buffer, and after [Pipeline.Start].
 	written, safe txnbuffer.Start
 }
 
 // txnBufferIdle is how long after the last transaction a partition drops its transaction buffer.
 const txnBufferIdle = 30 * time.Second
 
-// fetchedEnd returns the source offset below which all committed records have been fetched. A failover would keep those records even if the
-// source were unreachable. mu is held.
+// fetchedEnd returns the source offset below which all committed records have been fetched. A failover can append those records from memory
+// or from the spool, even if the source is unreachable. mu is held.
 func (p *Pipeline) fetchedEnd() int64 {
 	if w := p.txns.buffer; w.Covers(p.tail.Position) {
 		return w.End()
@@ -55,27 +56,28 @@ func (p *Pipeline) setTxnBuffer(w *txnbuffer.Buffer) {
 	p.notifyTxnsEnded()
 }
 
-// dropTxnBuffers drops both the current and the parked transaction buffer. mu is held.
+// dropTxnBuffers drops the transaction buffer, and also any buffer that [Pipeline.park] has set aside. mu is held.
 func (p *Pipeline) dropTxnBuffers() {
 	p.unpark()
 	p.txns.spool.trimAt = time.Time{}
 	p.setTxnBuffer(nil)
 }
 
-// park sets the transaction buffer aside when the rebuild of a compacted partition begins. mu is held.
+// park sets aside the buffer of batches that wait for their transactions' markers. It is called when a compacted partition begins to be
+// written a second time. A failover would return to the first copy, and then need that buffer. mu is held.
 func (p *Pipeline) park() {
 	p.txns.buffer, p.txns.parked = p.txns.parked, p.txns.buffer
 	p.setTxnBuffer(nil)
 }
 
-// unpark drops the rebuild's transaction buffer, and makes the parked buffer the current one. mu is held.
+// unpark undoes [Pipeline.park]: it drops the current transaction buffer, and brings back the buffer that was set aside. mu is held.
 func (p *Pipeline) unpark() {
 	p.setTxnBuffer(p.txns.parked)
 	p.txns.parked = nil
 }
 
-// currentTxnBuffer returns the transaction buffer from which the queue is filled, or nil. It first trims the buffer, or drops a buffer that
-// has become unusable. mu is held, and the pipeline is running.
+// currentTxnBuffer returns the buffer in which batches wait for their transactions' markers, or nil. It first removes the batches that are
+// safely in the destination's log, or drops the whole buffer if that has become unusable. mu is held, and the pipeline is running.
 func (p *Pipeline) currentTxnBuffer() *txnbuffer.Buffer {
 	if p.txns.parked != nil && !p.rebuilding() {
 		p.txns.parked.Close()
@@ -95,21 +97,22 @@ func (p *Pipeline) currentTxnBuffer() *txnbuffer.Buffer {
 	return p.txns.buffer
 }
 
-// A transaction buffer normally keeps batches for a while after the destination has acknowledged them. It stops doing so when all buffers
-// together use more than 1/unsafeShare of their memory budget.
+// An election on the destination can hide a batch that was just acknowledged. So a transaction buffer normally keeps such a batch until
+// metadata shows that there was no election. The buffers give up this precaution when together they use more than 1/unsafeShare of their
+// memory budget.
 const unsafeShare = 8
 
-// logEnd returns the acknowledged end of the log. mu is held.
+// logEnd returns where the copy ends, counting only the batches that the destination has acknowledged. mu is held.
 func (p *Pipeline) logEnd() txnbuffer.Start {
 	return txnbuffer.Start{Offset: p.tail.Position, Floor: p.tail.VEnd, Epoch: p.tail.Epoch}
 }
 
-// ConfirmSameLeader tells the pipeline that the destination's newest metadata has the same leader epoch as the previous metadata.
+// ConfirmSameLeader tells the pipeline that the destination's newest metadata shows no change of the leader epoch. The transaction buffer
+// may then drop batches that were acknowledged before that metadata was requested (R3).
 //
-// A Produce request contains no leader epoch. So a broker that was elected again still acknowledges batches, but Lockstep hides the batches
-// of that unexpected epoch from clients. Those batches are written again only if they provably continue the log (H31). If they don't, and
-// the source is lost just then, only the transaction buffer can complete their transactions. So the buffer keeps an acknowledged batch
-// until a later Metadata request shows that there was no election (R3).
+// Until then, the batches may still be needed. If the same broker is elected again, it goes on acknowledging writes. But an election can
+// lose records, so Lockstep hides batches that were written under a leader epoch that the ledger doesn't have. It rewrites them from the
+// log only if provably none is missing (H31). If that fails and the source is lost, only the buffer can complete their transactions.
 func (p *Pipeline) ConfirmSameLeader() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -173,7 +176,8 @@ func (p *Pipeline) addToTxnBuffer(spec fetchSpec, a *kmsg.FetchResponseTopicPart
 // queueReleased queues the batches that the transaction buffer has released, as far as the queue has room. mu is held, and the pipeline is
 // running.
 func (p *Pipeline) queueReleased() {
-	// With a larger limit, each round would leave a small batch that doesn't fit into the merged batch.
+	// room limits the bytes that are queued at once. It is at most the size of one merged batch. With more, the excess would become a small
+	// batch that needs its own write.
 	room := min(int(p.ws.Tuning.FetchPartitionMaxBytes), chunks.MergeMaxFar)
 	w := p.currentTxnBuffer()
 	if w == nil {
@@ -212,7 +216,7 @@ func (p *Pipeline) takesReleased(room int) bool {
 	case p.enoughSmallQueued():
 		return false // Enough small batches are queued. Further ones wait, so that they are queued together and can be merged.
 	case p.drain || p.todo.endCheck != nil:
-		return false // The source may lack the end of the copy, so these records may have to be truncated.
+		return false // The source may have lost the last mirrored records, and with them the buffered ones.
 	case p.todo.err != nil:
 		return false // The partition is about to fail.
 	case p.rebuilding() && !p.visibleTailKnown():
@@ -231,8 +235,8 @@ func joinBatches(to []byte, batches []protocol.Batch) []byte {
 	return to
 }
 
-// CheckTxnBuffer drops the transaction buffer if the source no longer has the buffer's last records. From version 12 on, a Fetch response
-// reports such a loss by itself.
+// CheckTxnBuffer checks that the source still has the last fetched records that wait for their transactions' markers. If not, it drops all
+// of the waiting records. It is needed only below Fetch v12, because later versions report such a loss themselves.
 func (p *Pipeline) CheckTxnBuffer(ctx context.Context, c *kconn.Conn, src conns.Leader) error {
 	p.mu.Lock()
 	w := p.txns.buffer
@@ -257,13 +261,13 @@ func (p *Pipeline) CheckTxnBuffer(ctx context.Context, c *kconn.Conn, src conns.
 type Leftover struct {
 	End    int64       // the source offset after the buffer's last batch
 	Open   []epoch.Txn // the transactions that have not ended
-	Whole  bool        // Open lists every open transaction, from its first record on
+	Whole  bool        // Whole is true if the first record of every open transaction was fetched, so that the list Open is complete.
 	Merges bool        // small batches may be merged
 }
 
-// Leftover describes the transaction buffer that continues the destination's log, or returns nil if there is no such buffer. The parameter
-// at is the end of that log. If no such buffer is in memory and restore is set, Leftover tries to restore one from the spool. The pipeline
-// must stay halted for as long as the result is used.
+// Leftover describes the fetched records that are not yet in the destination's log, because they were waiting in the transaction buffer. at
+// says where that log ends. Leftover returns nil unless a buffer has all records from that offset on. If no such buffer is in memory and
+// restore is set, Leftover first tries to restore one from the spool. The pipeline must stay halted for as long as the result is used.
 func (p *Pipeline) Leftover(ctx context.Context, at txnbuffer.Start, restore bool) (*Leftover, error) {
 	p.mu.Lock()
 	if p.txns.parked != nil {
@@ -271,7 +275,7 @@ func (p *Pipeline) Leftover(ctx context.Context, at txnbuffer.Start, restore boo
 	}
 	switch {
 	case !p.txns.buffer.Covers(at.Offset):
-		p.setTxnBuffer(nil) // There is no buffer, or the buffer doesn't continue the log, which ends at at.Offset.
+		p.setTxnBuffer(nil) // There is no buffer, or the buffer doesn't have the records that directly follow the log's end.
 	case restore && p.lacksSafeRecords(at.Offset):
 		// With zero_loss, producers may have got acknowledgements for records beyond this buffer's end. The spool may have the only copy of
 		// those records, so the buffer is restored from the spool instead (Z3).
@@ -293,7 +297,8 @@ func (p *Pipeline) Leftover(ctx context.Context, at txnbuffer.Start, restore boo
 	return &Leftover{End: w.End(), Open: w.Open(), Whole: w.HasAllMarkers(), Merges: p.merges() && !p.mergeFailed}, nil
 }
 
-// ReadLeftover appends to buf the first batches of the [Leftover] that lie in [from, to). Its errors come from the spool.
+// ReadLeftover appends to buf batches from [from, to) that were still in the transaction buffer when mirroring halted. It reads a limited
+// number of bytes, so the caller may have to call it again. It can fail only when it reads from the spool.
 func (p *Pipeline) ReadLeftover(ctx context.Context, buf []byte, from, to int64) ([]byte, error) {
 	for {
 		p.mu.Lock()

@@ -43,7 +43,7 @@ func (ws *Workers) SetDedicated(on bool) {
 	ws.route()
 }
 
-// AwaitDialled returns when all dedicated fetchers of ws have tried to connect, or when ctx has ended.
+// AwaitDialled returns when all fetchers that serve only the wave of ws have tried to connect, or when ctx has ended.
 func (ws *Workers) AwaitDialled(ctx context.Context) {
 	for ws.dialling() && backoff.Sleep(ctx, time.Millisecond) {
 	}

@@ -32,13 +32,14 @@ type Config struct {
 	Metrics              Metrics
 	Logger               *slog.Logger
 	Tuning               Tuning
-	// DelaysStart says that the copy follows the source's log start offset only after [Pipeline.AllowStart] has allowed it.
+	// DelaysStart delays the deletion of old records. When the source's log start offset rises, the copy's rises only after
+	// [Pipeline.AllowStart] has allowed it.
 	DelaysStart bool
 
 	// RefreshSource and RefreshDest request newer metadata soon, and SyncConfigs requests a sync of the topics' configs. They must not
 	// block.
 	RefreshSource, RefreshDest, SyncConfigs func()
-	// Unclean reports whether a topic follows unclean leader elections on the source.
+	// Unclean reports whether a topic's copy is truncated when the source loses records in an unclean leader election.
 	Unclean func(topic string) bool
 	// SplitsTimes reports whether all instances can serve merged batches with LogAppendTime, by restoring each record's own timestamp. It
 	// may be nil.
@@ -59,8 +60,8 @@ type Tuning struct {
 	FarAway, SpoolAfter                   time.Duration
 	SpoolMaxBytes                         int64
 	KeepBatches                           bool
-	// NoNewHeaders is for topics that are to be read directly at the brokers later. Merging batches across holes adds a header to each
-	// record. With NoNewHeaders, only the batches of compacted topics are merged that way.
+	// NoNewHeaders keeps the mirror from merging batches that have holes between them, because that adds a header to each record. It is for
+	// topics that are to be read directly at the brokers later. It has no effect on compacted topics.
 	NoNewHeaders bool
 }
 
@@ -80,8 +81,10 @@ type Workers struct {
 	*routingTable
 	Limit ratelimit.Limiter // the rate limit on the fetched bytes
 
-	recoder   *recodePool
-	dedicated atomic.Bool // this wave has its own fetchers and writers; changes only under mu
+	recoder *recodePool
+	// dedicated says that this Workers belongs to a wave that doesn't share its fetchers and writers with the mirror's other waves. It
+	// changes only under mu.
+	dedicated atomic.Bool
 }
 
 // routingTable holds the fetchers and writers of a mirror, the partitions to assign to them, and the brokers' addresses. All waves of the
@@ -89,8 +92,10 @@ type Workers struct {
 type routingTable struct {
 	SourceQuota, DestQuota exposure.Quota // whether the source or the destination throttles the mirror
 
-	first        *Workers // the Workers whose Run assigns the partitions
-	common       *Workers // common is the Workers whose fetchers and writers the waves share.
+	first *Workers // the Workers whose Run assigns the partitions
+	// common is the Workers under which the shared fetchers and writers run. With a single wave, that is first. With several waves, it is
+	// an extra Workers that belongs to no wave.
+	common       *Workers
 	ended        chan struct{}
 	changes      atomic.Uint64
 	anyProtected atomic.Bool // zero_loss protects some topic (link.go)
@@ -120,9 +125,9 @@ func NewWorkers(c Config) *Workers {
 	return ws
 }
 
-// routePause delays a reassignment of the partitions, so that one reassignment covers the thousands of partitions that are added or removed
-// together. A reassignment goes over all partitions, so the interval between two of them is also at least routeEach times the number of
-// partitions.
+// These constants delay the assignment of partitions to fetchers and writers. The delay routePause lets one run cover the thousands of
+// partitions that are added or removed together. Each run goes over all partitions, so two runs are also at least routeEach per partition
+// apart.
 const (
 	routePause = 2 * time.Millisecond
 	routeEach  = 4 * time.Microsecond

@@ -22,8 +22,8 @@ type laneKey struct {
 	broker int32
 	level  priority.Level
 	lane   int
-	// transactional marks the fetchers of partitions with transactions. Their requests need a different isolation level and pace than the
-	// requests for other partitions.
+	// transactional marks the fetchers of partitions with transactions. Unlike other fetchers, they use READ_UNCOMMITTED, and pause longer
+	// between such requests.
 	transactional bool
 	wave          *Workers // the wave to which the fetcher or writer is dedicated, or nil
 }
@@ -78,7 +78,8 @@ func splitIntoLanes(ps []*Pipeline, lanes int) [][]*Pipeline {
 	byLane := make([][]*Pipeline, lanes)
 	for i, p := range ps {
 		if len(ps) >= manyPartitions {
-			// A broker leads every nth partition, so the partition numbers alone could leave some fetchers without partitions.
+			// A broker typically leads every nth partition, so the partition number modulo lanes could leave some fetchers without
+			// partitions. The other terms spread the numbers.
 			i = int(crc32.ChecksumIEEE([]byte(p.topic))>>2) + int(p.partition) + int(p.partition)/lanes
 		}
 		byLane[i%lanes] = append(byLane[i%lanes], p)
@@ -86,9 +87,9 @@ func splitIntoLanes(ps []*Pipeline, lanes int) [][]*Pipeline {
 	return byLane
 }
 
-// finishReplacedWriters lets a replaced writer complete its request before it ends. A writer counts as replaced if its partitions may only
-// have moved to another priority, or to their wave's own writers. Cancelling the request would leave the outcome of its batches unknown. mu
-// is held.
+// finishReplacedWriters lets a writer that is no longer needed complete its request before it ends. Cancelling the request would leave the
+// outcome of its batches unknown. This applies only if another writer remains for the same broker and connection number. That happens when
+// partitions get another priority, or their wave gets its own writers. mu is held.
 func (ws *Workers) finishReplacedWriters(want map[laneKey][]*Pipeline, addrs map[int32]string) {
 	goesOn := map[laneKey]bool{}
 	for k := range want {
@@ -132,7 +133,8 @@ func assign[W worker](
 		w := start(cmp.Or(k.wave, ws.common), k, addrs[k.broker])
 		ctx := ws.ctx
 		have[k] = w
-		w.setParts(ps) // Set the partitions before the worker runs. Otherwise no partition would report the worker's first error.
+		// A worker shows its connection errors in the status of its partitions. So the worker must have its partitions before it runs.
+		w.setParts(ps)
 		ws.loops.Go(func() { w.run(ctx) })
 	}
 	for k, w := range have {
@@ -158,10 +160,13 @@ func sortParts(ps []*Pipeline) []*Pipeline {
 type wakeUps struct {
 	fetchers []int32 // by broker
 	writers  []laneKey
-	// If smallResponse is set, it collects the writers to wake, and wakes them when its last reference is released.
+	// smallResponse is set while a small Fetch response is handled. The writers to wake are then collected in it, and are woken only when
+	// all of the response's batches have been merged.
 	smallResponse *smallResponse
-	lingered      lingeringSet // the pipelines whose further batches go into the same writer's next request
-	source, dest  bool         // that cluster's metadata is out of date
+	// lingered has the partitions that collected more small batches while the Produce request was in flight. The request's writer sends
+	// those batches next.
+	lingered     lingeringSet
+	source, dest bool // that cluster's metadata is out of date
 }
 
 func (w *wakeUps) send(ws *Workers) {
@@ -221,7 +226,8 @@ func (ws *Workers) wakeFetchers(broker int32) {
 	}
 }
 
-// allFetchers yields the fetchers in the routing table, and the partner fetchers that they have started. mu is held.
+// allFetchers yields all fetchers: those in the routing table, and the extra fetchers that they have started for their busy partitions. mu
+// is held.
 func (ws *Workers) allFetchers(yield func(*fetcher) bool) {
 	for _, routed := range ws.fetchers {
 		for f := range routed.withPartner {
@@ -232,7 +238,8 @@ func (ws *Workers) allFetchers(yield func(*fetcher) bool) {
 	}
 }
 
-// setLaneCounts stores in each fetcher how many connections read from its broker. led contains each broker's partitions. mu is held.
+// setLaneCounts stores in each fetcher how many connections (lanes) read from its broker. The map gives the partitions that each broker
+// leads. mu is held.
 func (ws *Workers) setLaneCounts(led map[laneKey][]*Pipeline) {
 	for k, f := range ws.fetchers {
 		lanes := min(len(led[laneKey{broker: k.broker, level: k.level, transactional: k.transactional, wave: k.wave}]), ws.maxLanes(k))
@@ -250,8 +257,8 @@ type brokerLoop struct {
 	addr   string
 	wake   jobs.WakeChan
 	side   int // writerSide or fetcherSide: the loop's index in a pipeline's assignments
-	// routed is the loop that has the list of partitions. That is this loop itself, or, for a partner fetcher, the fetcher that started it
-	// (fetcher_busy.go).
+	// routed is the loop to which the routing table has assigned this loop's partitions. Normally that is the loop itself. But if a fetcher
+	// starts a second fetcher for its busy partitions, the second fetcher's routed is the first (fetcher_busy.go).
 	routed *brokerLoop
 	// transferNanos is the total time, in nanoseconds, during which the loop's requests and responses were being transferred.
 	transferNanos atomic.Int64

@@ -25,8 +25,8 @@ import (
 )
 
 // writer is a goroutine that sends mirrored batches to one destination broker in Produce requests, over one connection. It sends one
-// request at a time, with at most one batch for each partition. A broker reads a connection's next request only after it has responded to
-// the previous one. So each broker gets [Tuning].Lanes writers, by default two.
+// request at a time, with at most one batch for each partition. A broker handles a connection's requests one after the other, so only more
+// connections let it work in parallel. Each broker therefore gets [Tuning].Lanes writers, by default two.
 type writer struct {
 	brokerLoop
 	guestState
@@ -79,7 +79,8 @@ func (w *writer) run(ctx context.Context) {
 	}()
 	for try, turn := 0, 0; ctx.Err() == nil && !w.finished.Load(); turn++ {
 		if conn != nil && conn.WaitThrottle(ctx) != nil {
-			// Wait before collecting batches, so that no batch counts as in flight during the throttling.
+			// WaitThrottle waits while the broker throttles the connection, and fails if ctx ends. Batches are collected only after that
+			// wait, so that they don't count as in flight during it.
 			return
 		}
 
@@ -119,7 +120,8 @@ func (w *writer) run(ctx context.Context) {
 
 		for i := range list {
 			if s := &list[i]; w.partitionMoved(s.p) {
-				// The partition's new writer may have skipped it while this batch was in flight, so wake that writer.
+				// The partition has moved to another writer during the request. That writer couldn't send the next batch while this one was
+				// in flight, so wake it.
 				w.ws.wakeWriter(s.p, s.leader.Broker)
 			}
 			list[i].it.free()
@@ -184,8 +186,9 @@ func (w *writer) dial(ctx context.Context) (*kconn.Conn, error) {
 	return c, nil
 }
 
-// handleConnError handles a connection error. The request's outcome is unknown unless no byte of it was sent. The broker may have lost the
-// end of a log. So for each partition that this writer may write, the end of the log is read again before the next write (F4b).
+// handleConnError handles a connection error of the Produce request for list. If any byte of the request was sent, the outcome of its
+// batches is unknown. The broker may also have crashed, and lost the end of a log. So every partition that this writer may write has the
+// end of its log read again before the next write (F4b).
 func (w *writer) handleConnError(ctx context.Context, err error, list []producePart, try int) {
 	sure := errors.Is(err, kconn.ErrNotSent)
 	if ctx.Err() == nil {
@@ -239,7 +242,8 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []producePa
 	due.send(w.ws)
 	w.awaitLingering(ctx, due.lingered)
 	if left != 0 {
-		// The batches that got no response would stay in flight for ever. The error makes their outcome unknown.
+		// The response has omitted some batches. Returning an error makes the caller treat them as writes with an unknown outcome.
+		// Otherwise they would count as in flight for ever.
 		conn.Close()
 		return fmt.Errorf("%w: Produce answer names %d partitions, sent were %d", kconn.ErrBadResponse, len(list)-left, len(list))
 	}
@@ -292,26 +296,30 @@ func (s *producePart) isOf(rt *kmsg.ProduceResponseTopic, version int16) bool {
 	return rt.Topic == s.p.topic
 }
 
-// produceLatency is a moving average of the time that one writer's Produce requests take, excluding the time to transfer their bytes. The
-// slower the destination is, the more kinds of batches are worth merging.
+// produceLatency is a moving average of the time that one writer's Produce requests take, excluding the time to transfer their bytes. It
+// decides which batches are merged into larger ones. Merging saves requests and costs CPU, so expensive merges, such as of compressed
+// batches, pay only if requests are slow.
 type produceLatency struct {
 	mean time.Duration
 	// perBatch is the mean time divided by the number of batches in a request. It is kept because the cost of recompressing arises for each
 	// batch.
 	perBatch time.Duration
-	few      bool // the last request had so few batches that merging would notably enlarge it
-	far      bool // the network's round trip alone takes longer than recompressing the last request's batches
+	// few says that the last request had only a few batches. A round trip then carries little data, so merging batches into larger ones
+	// pays.
+	few bool
+	far bool // the network's round trip alone takes longer than recompressing the last request's batches
 }
 
 const (
 	// slowTrip is the mean request time above which a destination counts as slow, because its brokers are busy or wait for replicas. Round
-	// trips then limit a partition's throughput, and copying a batch for a merge takes only a small part of a round trip.
+	// trips then limit a partition's throughput. So it pays to merge batches into larger ones, which takes much less time than a round
+	// trip.
 	slowTrip = 2 * time.Millisecond
 	// perByte is the assumed transfer time of one byte, which corresponds to 500 MB/s. Merging saves none of that time.
 	perByte = 2 * time.Nanosecond
-	// fewBatches is the largest number of batches in a request for which merging still pays. The gain is then about a fifth on a busy
-	// machine. With each further batch, the round trip matters less: with 100 partitions, merging takes 1.7 times the CPU and gains
-	// nothing.
+	// fewBatches is the largest number of partitions in a Produce request for which it still pays to merge each partition's batches.
+	// Throughput then rises by about a fifth on a busy machine. With more partitions, they share the cost of the round trip: with 100,
+	// merging takes 1.7 times the CPU and gains nothing.
 	fewBatches = 4
 	// recompress is about how long a batch of 64 KiB takes to be decompressed and compressed again.
 	recompress = 250 * time.Microsecond

@@ -11,22 +11,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
-// Each request leaves garbage in a broker's heap, and so does each consumer that the request wakes. The garbage collector's pauses cause
-// the tail latency. So the records of a small Fetch response go to a destination broker in one Produce request, and not in one request for
-// each of the broker's writers.
+// The mirror has several writers for each destination broker. But the records of a small Fetch response go to the broker in one Produce
+// request, and not in one request from each writer. That lowers the tail latency, which the broker's garbage collection causes. Each
+// request leaves garbage in the broker's heap, and so does each consumer that the request wakes.
 
 // guestState lets a writer include in its Produce request the partitions of other writers for the same destination broker. Those partitions
 // are called guests. Combining them saves requests when there are few records to write.
 type guestState struct {
 	idle   atomic.Bool // the writer has a connection, and nothing to write
 	guests atomic.Pointer[[]*Pipeline]
-	// stay has the pipelines that gathered further batches during the last request. Those batches go into this writer's next request. Only
-	// the writer's goroutine uses stay.
+	// stay is the set of partitions, own or other writers', that collected more batches during this writer's last request. Those batches go
+	// into its next request. Only the writer's goroutine uses stay.
 	stay map[*Pipeline]bool
 }
 
-// smallResponse is a reference-counted tracker for a small Fetch response whose batches are being merged in the background. It wakes the
-// destination's writers only when all merges are done, so that the batches don't need a second Produce request.
+// smallResponse delays the writing of a small Fetch response until all its batches are ready, so that they go into one Produce request.
+// Background goroutines merge each partition's small batches into one. smallResponse counts the unfinished merges as references, and wakes
+// the destination's writers when the last has ended.
 type smallResponse struct {
 	near    bool           // the response comes from a near broker
 	refs    atomic.Int32   // one reference for the fetcher, and one for each unfinished merge
@@ -41,8 +42,8 @@ func newSmallResponse(near bool) *smallResponse {
 	return t
 }
 
-// retainForMerge adds a reference for a merge that is about to be submitted, and returns t. It returns nil instead if t is nil, or if the
-// merge would have to wait behind the pool's other jobs.
+// retainForMerge makes the writing of the Fetch response t wait for one more background job that merges batches. It returns t, which the
+// job must release. It returns nil instead if t is nil, or if the job would have to wait behind unrelated jobs in pool.
 func (t *smallResponse) retainForMerge(pool *recodePool) *smallResponse {
 	if t == nil || pool.busy.Load() > t.merges {
 		return nil
@@ -61,7 +62,8 @@ func (t *smallResponse) release(ws *Workers) {
 	}
 	var due wakeUps
 	for i, f := range t.pending {
-		// The pipeline may have moved to another priority, or to its wave's own writers, meanwhile.
+		// Look up the partition's writer again. It may have changed while the batches were being merged, for example because the
+		// partition's wave has got its own writers.
 		t.pending[i].k = f.p.ws.writerKey(f.p, f.k.broker)
 		due.writers = including(due.writers, t.pending[i].k)
 	}
@@ -72,8 +74,10 @@ func (t *smallResponse) release(ws *Workers) {
 // lingeringSet is the set of partitions that accumulated further small batches while a Produce request with their previous batches was in
 // flight. The writer waits until those batches are merged, and sends them together in its next request.
 type lingeringSet struct {
-	parts  map[*Pipeline]bool
-	merges *smallResponse // merges tracks the merging of the accumulated batches. The writer holds its first reference.
+	parts map[*Pipeline]bool
+	// merges counts the unfinished jobs that merge the accumulated batches. It also counts one reference for the writer, which
+	// awaitLingering releases.
+	merges *smallResponse
 }
 
 func (l *lingeringSet) add(p *Pipeline) *smallResponse {
@@ -86,13 +90,15 @@ func (l *lingeringSet) add(p *Pipeline) *smallResponse {
 	return l.merges
 }
 
-// awaitLingering waits until the batches that have lingered are merged, so that the writer's next request takes all of them.
+// awaitLingering is called after a Produce response. The small batches that arrived during the request are merged into larger ones in the
+// background. awaitLingering waits for that, so that the writer's next request takes all of them.
 func (w *writer) awaitLingering(ctx context.Context, l lingeringSet) {
 	if l.merges == nil {
 		return
 	}
 	l.merges.release(w.ws)
-	// The wait has a timeout, because the merge may be in another wave's pool, which may have ended.
+	// The wait has a timeout, because a merge may never finish. Waves share writers, but each wave has its own goroutines for merging, and
+	// those may have ended.
 	backoff.SleepOrWake(ctx, time.Second, l.merges.merged)
 	w.stay = l.parts
 	maps.DeleteFunc(w.stay, func(p *Pipeline, _ bool) bool { return w.partitionMoved(p) })
@@ -109,9 +115,8 @@ func (k laneKey) firstLane() laneKey {
 	return k
 }
 
-// combine saves Produce requests. A broker has several writers, each with a connection and a number, its lane. If the writer of lane 0 is
-// idle and is about to be woken anyway, that writer becomes the host. The host takes the other writers' partitions into its request as
-// guests, and the other writers are not woken.
+// combine reduces the number of Produce requests. The mirror has several writers for each broker. If the broker's first writer is idle and
+// is about to be woken anyway, combine gives it the other writers' pending partitions too. The other writers are then not woken.
 func (w *wakeUps) combine(ws *Workers, all []pendingWrite) {
 	if len(w.writers) < 2 {
 		return
@@ -121,13 +126,13 @@ func (w *wakeUps) combine(ws *Workers, all []pendingWrite) {
 	for _, first := range slices.Clone(w.writers) {
 		host := ws.writers[first]
 		if first.lane != 0 || first.level != priority.Ordinary {
-			// Only the first writer (lane 0) of the ordinary priority takes other writers' partitions as guests. The other priorities are
-			// for topics that zero_loss protects, whose batches stay with their own writers. partitionsAndGuests relies on this rule: after
-			// a broken connection, only guests of the ordinary priority check whether the broker has lost their records.
+			// Only a broker's first writer (lane 0) takes other writers' partitions, and only those that zero_loss doesn't protect.
+			// partitionsAndGuests assumes the same when it lists the partitions to check after a broken connection. Change both together.
 			continue
 		}
 		if host == nil || !host.idle.Load() {
-			continue // The host is gone, busy or not connected, so the other writers' batches would have to wait for it.
+			// The broker's first writer is gone, busy or not connected. Giving it the other writers' batches would delay them.
+			continue
 		}
 		beside := func(k laneKey) bool { return k != first && k.firstLane() == first }
 		var guests []*Pipeline
@@ -136,7 +141,8 @@ func (w *wakeUps) combine(ws *Workers, all []pendingWrite) {
 				guests = append(guests, f.p)
 			}
 		}
-		// If the host gets busy just now, the guests go into its next request. If the host is retired, it wakes the guests' own writers.
+		// Give the other writers' partitions to the first writer. If it has just become busy, they go into its next request. If it ends
+		// instead, it wakes the partitions' own writers.
 		if len(guests) > 0 && host.guests.CompareAndSwap(nil, &guests) {
 			w.writers = slices.DeleteFunc(w.writers, beside)
 		}
@@ -152,8 +158,8 @@ func (w *writer) takeGuests() (all []*Pipeline) {
 	return all
 }
 
-// returnGuests hands the guests, which are other writers' partitions, back by waking those writers if there is more to write. It skips the
-// guests that stay for this writer's next request.
+// returnGuests is called after w has served other writers' partitions (guests) to save requests. If such a partition has more to write,
+// returnGuests wakes the partition's own writer. It skips the partitions in w.stay, which w serves again in its next request.
 func (w *writer) returnGuests(guests []*Pipeline) {
 	var due wakeUps
 	for _, p := range guests {
@@ -167,7 +173,8 @@ func (w *writer) returnGuests(guests []*Pipeline) {
 	due.send(w.ws)
 }
 
-// partitionsAndGuests returns the writer's own partitions, and all partitions of other writers that this writer may include in a request.
+// partitionsAndGuests returns all partitions that w may write. To save requests, a broker's first writer sometimes also writes the
+// partitions of the broker's other writers, its guests.
 func (w *writer) partitionsAndGuests() []*Pipeline {
 	ps := slices.Clone(w.partitions())
 	w.ws.mu.Lock()

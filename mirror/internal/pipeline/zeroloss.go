@@ -8,9 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
-// Clients of a partition that zero_loss protects wait until their records would survive the loss of the source and of this process. So the
-// partition's fetches are not paced, and its transaction buffer is written to the spool at once. Otherwise a non-transactional record would
-// have to wait for another producer's open transaction.
+// Clients of a partition that zero_loss protects wait until their records would survive the loss of the source and of this process. Two
+// things keep that wait short. The partition's fetcher doesn't pause between requests. And records that wait behind an open transaction are
+// written to the spool immediately, so that their producers needn't wait until that transaction ends.
 
 // zeroLossState is the part of a partition's mirroring state that zero_loss needs: a callback that reports progress, and the highest offset
 // that was reported as safely stored on the destination.
@@ -21,8 +21,9 @@ type zeroLossState struct {
 	reportedSafe int64
 }
 
-// Protect makes the pipeline call onProgress whenever the result of [Pipeline.SafeOffsets] may have grown. onProgress must not block or
-// call the pipeline. A nil function ends the protection. reportedSafe is the highest offset that has already been reported as safe.
+// Protect tells the pipeline that zero_loss protects the partition, or, if onProgress is nil, that it no longer does. The pipeline calls
+// onProgress whenever more records may be durable on the destination ([Pipeline.SafeOffsets]). onProgress must not block or call the
+// pipeline. reportedSafe is the highest offset that any instance has already reported to the fronts as durable.
 func (p *Pipeline) Protect(onProgress func(), reportedSafe int64) {
 	defer p.wakeWorkers()
 	p.mu.Lock()
@@ -31,16 +32,17 @@ func (p *Pipeline) Protect(onProgress func(), reportedSafe int64) {
 	p.notifyProgress()
 }
 
-// notifyProgress calls the callback of a protected partition. Needless calls are harmless. mu is held.
+// notifyProgress signals that more records may be durable on the destination. If zero_loss protects the partition, it calls the function
+// that was given to [Pipeline.Protect]. Needless calls are harmless. mu is held.
 func (p *Pipeline) notifyProgress() {
 	if p.protection.onProgress != nil {
 		p.protection.onProgress()
 	}
 }
 
-// writesThrough reports whether all batches in the transaction buffer are written to the spool at once, as zero_loss needs. That is not
-// done during a first copy, because no client waits for its batches, and they would be written twice. Nor is it done while a compacted
-// partition is rebuilt. mu is held.
+// writesThrough reports whether batches that wait for transaction markers are written to the spool without delay, as zero_loss needs. It is
+// false until the copy has caught up for the first time. No client waits until then, so the extra writes would be wasted. It is also false
+// while a compacted partition is written a second time. mu is held.
 func (p *Pipeline) writesThrough() bool {
 	return p.protection.onProgress != nil && !p.reachedEndAt.IsZero() && !p.rebuilding()
 }
@@ -53,9 +55,9 @@ func (p *Pipeline) spoolDue(now time.Time) bool {
 	return p.txns.buffer.Overdue(now.Add(-p.ws.Tuning.SpoolAfter))
 }
 
-// trim removes from the transaction buffer the batches that are in the destination's log, unless they are about to be written to the spool.
-// Markers are not copied to the log. So only the spool shows an instance that takes the partition over how far consumers may have read.
-// trim doesn't wait for a spool that has fallen behind. mu is held.
+// trim removes from the transaction buffer the batches that are already in the destination's log. With zero_loss, it first lets them be
+// written to the spool, unless the spool has fallen behind. The spool includes the transaction markers, and the log does not. An instance
+// that takes the partition over needs the markers to know how far consumers may have read. mu is held.
 func (p *Pipeline) trim(w *txnbuffer.Buffer, to txnbuffer.Start) {
 	const most = 1 << 20
 	if p.writesThrough() && to.Offset > w.SpooledEnd() && p.spoolErr() == nil {
@@ -66,8 +68,9 @@ func (p *Pipeline) trim(w *txnbuffer.Buffer, to txnbuffer.Start) {
 	w.Trim(to)
 }
 
-// lacksSafeRecords reports whether some records were reported as safe, but are neither in the destination's log nor in the transaction
-// buffer. Only the spool can have such records. The parameter at is the end of the log. mu is held.
+// lacksSafeRecords reports whether producers may have got acknowledgements under zero_loss for records that are neither in the
+// destination's log nor in the transaction buffer. Only the spool can have such records. The argument is the end offset of the log. mu is
+// held.
 func (p *Pipeline) lacksSafeRecords(at int64) bool {
 	if w := p.txns.buffer; w.Covers(at) {
 		at = w.End()
@@ -78,9 +81,9 @@ func (p *Pipeline) lacksSafeRecords(at int64) bool {
 // SafeOffsets says up to which offset a partition's records would survive the loss of both the source and this instance. With zero_loss, it
 // determines which acknowledgements producers may get.
 //
-// The offsets are valid only while the destination's leader still has the leader epoch in Leader, and its log still reaches offset P. A
-// broker that was elected again goes on acknowledging batches. But those batches are hidden, because Lockstep shows only the batches of the
-// leader epoch that it expects (H31).
+// The offsets are valid only while the destination's partition still has the leader epoch in Leader, and still reaches offset P. An
+// acknowledgement from the destination doesn't prove that. A re-elected broker goes on acknowledging batches, but Lockstep hides them
+// because of their unexpected leader epoch (H31).
 type SafeOffsets struct {
 	// All records below Safe are in the log or in the spool. Below Stable, each transaction's marker is stored too.
 	Safe, Stable int64
@@ -88,8 +91,9 @@ type SafeOffsets struct {
 	P            int64 // the end of the last acknowledged batch, as the destination's brokers count offsets
 }
 
-// SafeOffsets returns the partition's safe offsets, or false while no record may be reported as safe. Fronts use the result to release
-// their clients' responses. cp is the checkpoint in the ledger, which says where the log ended a few seconds ago. cp may be nil.
+// SafeOffsets returns up to which offsets the partition's records would survive the loss of both the source and this instance. Fronts use
+// the result to release their clients' responses. ok is false while no such promise can be made. cp is the checkpoint in the ledger, which
+// says where the log ended a few seconds ago. cp may be nil.
 func (p *Pipeline) SafeOffsets(cp *ledger.Checkpoint) (r SafeOffsets, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -97,13 +101,18 @@ func (p *Pipeline) SafeOffsets(cp *ledger.Checkpoint) (r SafeOffsets, ok bool) {
 	case !p.running || p.rebuilding():
 		return r, false // The pipeline is halted, or is rebuilding a compacted partition, whose new copy clients don't see yet.
 	case p.uninspected != nil:
-		return r, false // Somebody else has written to the log, and compaction might keep those records in place of mirrored ones (H1).
+		// Somebody else has written to the destination's log. Compaction might keep those records and delete mirrored ones, so the mirrored
+		// records are not safe (H1).
+		return r, false
 	case p.dst.Epoch != p.log.Open().PEpoch:
-		return r, false // The destination has had an election, so the batches that it acknowledges now are hidden records (H31).
+		// The destination's leader epoch is not the one in the ledger. Lockstep hides the batches that are written under such an epoch, so
+		// their acknowledgements don't count (H31).
+		return r, false
 	}
-	// Holes at the end of the log count as safe only if an instance that takes the partition over would know of them. That instance would
-	// otherwise give their offsets to other records. Fields with V are offsets as the source counts them, and fields with P are offsets as
-	// the destination's brokers count them.
+	// Holes after the last record, such as markers, leave no trace in the destination's log. If an instance took over and failed over
+	// without knowing of them, clients' new records would get those offsets. So the result includes such holes only if they are stored
+	// somewhere. Fields with V are offsets as the source counts them, and fields with P are offsets as the destination's brokers count
+	// them.
 	t := p.tail
 	stored := max(t.VEnd, p.log.Open().VStart, p.log.Start)
 	// An instance that takes over learns of the holes from cp, the end of the log that is stored in the ledger. cp counts only if it was

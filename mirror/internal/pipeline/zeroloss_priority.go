@@ -6,8 +6,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
-// Each priority has its own fetchers, writers and memory. So a record that zero_loss protects never shares a connection with a backlog, and
-// never waits for memory that a backlog has taken.
+// Partitions are mirrored with one of three priorities: unprotected, protected by zero_loss but still catching up, and protected. Each
+// priority has its own fetchers, writers and memory. So a record that clients wait for never shares a connection with a backlog, and never
+// waits for memory that a backlog has taken.
 
 // HoldState says whether the hold of zero_loss applies to a partition, that is, whether clients wait until their records are copied. It
 // determines the priority with which the partition is mirrored.
@@ -25,12 +26,14 @@ const (
 // priorityState holds the priority with which a partition is mirrored, and the inputs that determine it: whether clients wait for the copy
 // under zero_loss, and whether the partition is being copied again.
 type priorityState struct {
-	hold     HoldState
-	recopies bool          // the partition is being copied again, and has not reached the source's end since
+	hold HoldState
+	// recopies is set when the copy was emptied to be mirrored again from the start. It is cleared when fetching reaches the source's end.
+	recopies bool
 	level    atomic.Uint32 // the resulting priority, which may be read without mu
 }
 
-// SetHoldState sets whether clients wait for the partition's copy, and updates the priority.
+// SetHoldState sets whether zero_loss makes clients wait until the partition's records are mirrored. It also updates the priority with
+// which the partition is mirrored.
 func (p *Pipeline) SetHoldState(d HoldState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -48,21 +51,21 @@ func (p *Pipeline) Held() bool {
 // Priority returns the priority of all work for the partition. It takes no lock.
 func (p *Pipeline) Priority() priority.Level { return priority.Level(p.prio.level.Load()) }
 
-// copiesOld reports whether the pipeline copies old records, as in a first copy, a repeated copy or the rebuild of a compacted partition.
-// It is false for a pipeline that has merely fallen behind. The lag of such a pipeline is bounded, because its clients wait for it. mu is
-// held.
+// copiesOld reports whether the pipeline is copying the partition from the start, for the first time or once more. It is false for a
+// partition that had caught up and has merely fallen behind. Under zero_loss, such a lag stays small, because producers wait for the
+// mirror. mu is held.
 func (p *Pipeline) copiesOld() bool {
 	if p.rebuilding() {
 		return true // A compacted partition is being rebuilt, which is a backlog like a first copy.
 	}
-	// A first or a repeated copy counts as old records until it has reached the source's end once, or is within caughtUpLag offsets of that
-	// end. If the copy had the priority of protected partitions, its backlog would delay the records that clients wait for.
+	// A copy from the start is over once it has reached the source's end, or is within caughtUpLag offsets of that end. Until then, it must
+	// not share connections with the records that clients wait for under zero_loss, because its backlog would delay them.
 	neverCaughtUp := p.reachedEndAt.IsZero() || p.prio.recopies
 	return neverCaughtUp && p.stats.SourceEnd-p.fetchOffset() > caughtUpLag
 }
 
-// prioritize recomputes the pipeline's priority. It must be called after every change that can affect the priority. Queued batches still
-// count against the memory budget of the old priority. mu is held.
+// prioritize recomputes the pipeline's priority, which selects its fetcher, its writer and its memory budget. It must be called after every
+// change that can affect the priority. Batches that are already queued stay in their old budget. The caller holds mu.
 func (p *Pipeline) prioritize() {
 	level := priority.CatchingUp
 	switch d := p.prio.hold; {

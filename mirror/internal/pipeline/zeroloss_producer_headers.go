@@ -1,7 +1,8 @@
 package pipeline
 
-// ResumeWriting wakes the pipeline's writer. With zero_loss, a batch waits until its producer id and sequence are stored on the
-// destination. ResumeWriting is called when that wait may be over.
+// ResumeWriting wakes the pipeline's writer after producers' sequence numbers have been stored. With zero_loss, a batch is not written
+// until its producer id and sequence are in a separate topic, the journal. Lockstep needs them to recognise the producer's retry after a
+// failover.
 func (p *Pipeline) ResumeWriting() {
 	p.mu.Lock()
 	running, dst := p.running, p.dst.Broker

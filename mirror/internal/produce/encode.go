@@ -14,8 +14,10 @@ import (
 // Encoder builds the body of a Produce request without copying the record batches. Each call of Encode reuses the buffers of the previous
 // call.
 type Encoder struct {
-	head      []byte
-	pieceEnds []int // for each batch, the end in head of the bytes that precede the batch
+	head []byte
+	// Encode writes everything except the batches into e.head. pieceEnds has, for each batch, the index in e.head at which that batch
+	// belongs.
+	pieceEnds []int
 	bufs      net.Buffers
 }
 

@@ -9,8 +9,8 @@ type batchStats struct {
 	longest, largest                 float64 // the largest number of offsets, and of bytes, in one batch
 }
 
-// The statistics are multiplied by these factors at each response. The maxima decay slowly, because most responses have only one large
-// batch or none.
+// At each Fetch response, the sums in batchStats are multiplied by decay, so that recent batches count most. The fields longest and largest
+// are multiplied by decayMaxima. They decay more slowly, because most responses have only one large batch or none.
 const (
 	decay       = 7.0 / 8
 	decayMaxima = 63.0 / 64
@@ -62,8 +62,9 @@ func (s *batchStats) planRange(from, to int64) (r Range, whole bool) {
 	if s.bytes/s.batches < singleFrom {
 		usual := s.squares / s.bytes // the mean batch size, weighted by bytes
 		maxBytes = min(max(batchesPerRange*usual, minRangeBytes), maxRangeBytes) - framing
-		// An overlap between ranges wastes bytes, and a gap costs another round trip. Large batches get less overlap, because the partial
-		// batch at the end of their responses wastes many bytes already.
+		// A range's end is only an estimate, so consecutive ranges are planned to overlap a little. An overlap wastes bytes, but a gap
+		// costs another round trip. If the batches are large, the overlap is kept smaller, because the partial batch at the end of each
+		// response wastes many bytes already.
 		overlap := max(min(maxBytes/100+usual*0.75, maxBytes/10-usual), 0)
 		stride = int64((maxBytes-overlap)/s.bytesPerOffset()) + 1
 		if to-from < stride {

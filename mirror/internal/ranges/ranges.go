@@ -49,13 +49,14 @@ func (p *Plan) Len() int { return len(p.list) }
 // Bytes estimates how many bytes the given number of offsets occupy.
 func (p *Plan) Bytes(offsets int64) float64 { return float64(offsets) * p.stats.bytesPerOffset() }
 
-// RangeSize estimates the size of one range in bytes.
+// RangeSize estimates how many bytes one of the plan's Fetch requests returns.
 func (p *Plan) RangeSize() int {
 	r, _ := p.stats.planRange(0, math.MaxInt64)
 	return max(int(r.MaxBytes), int(p.stats.bytes/p.stats.batches))
 }
 
-// BytesAhead estimates the number of bytes between position and the start of the last range.
+// BytesAhead estimates how far the plan has fetched ahead of the offset position. It returns the number of bytes up to the offset at which
+// the plan's furthest Fetch begins.
 func (p *Plan) BytesAhead(position int64) float64 {
 	if len(p.list) == 0 {
 		return 0
@@ -66,7 +67,9 @@ func (p *Plan) BytesAhead(position int64) float64 {
 // Next proposes the next range to request, or returns nil. position is the next offset that the mirror needs. Gaps between the existing
 // ranges are proposed first. After the last range, Next proposes only a full-sized range that ends at or before end.
 func (p *Plan) Next(position, end int64) *Range {
-	sure := true // sure is false if position is only the estimated end of a range that has no response yet.
+	// The loop advances position to the end of each range. sure is false if that end is only an estimate, because the range has no response
+	// yet.
+	sure := true
 	for _, r := range p.list {
 		gap := r.From - position
 		certain := sure && r.fetched // Both ends of the gap are known exactly.
@@ -98,8 +101,8 @@ func (p *Plan) Remove(r *Range) {
 	p.list = slices.DeleteFunc(p.list, func(o *Range) bool { return o == r })
 }
 
-// Complete marks r as fetched, and sets its offsets and size to those of records. It returns false if records has no complete batch that
-// ends after r.From.
+// Complete marks r as fetched, given the batches of its Fetch response. It replaces r's estimated offsets and size with the real ones. It
+// returns false if the response has no complete batch that ends after r.From.
 func (p *Plan) Complete(r *Range, records []byte) bool {
 	base, next, size := p.stats.observe(records)
 	if size == 0 || next <= r.From {
@@ -115,7 +118,8 @@ func (p *Plan) Complete(r *Range, records []byte) bool {
 	return true
 }
 
-// Take removes and returns a fetched range that begins at or below position, or returns nil. The range may also end at or below position.
+// Take removes and returns a fetched range of offsets that begins at or below position, or returns nil. The caller must expect ranges that
+// lie wholly below position, and so contain nothing new.
 func (p *Plan) Take(position int64) *Range {
 	for _, r := range p.list {
 		if r.fetched && r.From <= position {
@@ -134,8 +138,8 @@ func (p *Plan) After(r *Range) *Range {
 	return nil
 }
 
-// Adjoins reports whether the records of two adjacent ranges (see [Plan.After]) come from the same version of the source's log. before has
-// the records of the first range.
+// Adjoins reports whether two Fetch responses for adjacent offsets (see [Plan.After]) belong together. They may not if the source has had
+// an unclean leader election between the two requests. The first argument holds the batches with the lower offsets.
 func Adjoins(before, records []byte) bool {
 	var last protocol.Batch
 	for b := range txnbuffer.Batches(before) {
@@ -144,9 +148,11 @@ func Adjoins(before, records []byte) bool {
 	return Continues(records, last.NextOffset(), last.PartitionLeaderEpoch())
 }
 
-// Continues reports whether records come from the same log as the records that were fetched earlier. The earlier records end at position,
-// and epoch is their last leader epoch. If a log has that epoch at or beyond position, it also has the same records before position
-// (KIP-101, M33). A broker makes the same check for a Fetch with a LastFetchedEpoch.
+// Continues reports whether the given batches come from the same log as the batches that were fetched earlier. The earlier batches end at
+// position, and epoch is their last leader epoch.
+//
+// Continues compares epoch with that of the first given batch that ends at or after position. If the two are equal, both logs have the same
+// records before position (KIP-101, M33). A broker makes the same check for a Fetch with a LastFetchedEpoch.
 func Continues(records []byte, position int64, epoch int32) bool {
 	for b := range txnbuffer.Batches(records) {
 		if b.NextOffset() >= position {

@@ -14,19 +14,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Location is the position of a spare batch, which is a second copy of records in a compacted log. P is the batch's offset in the broker's
-// log, and [V, VEnd) are the offsets at which clients see its records.
+// Location is the position of a spare batch. That is a hidden batch that repeats earlier records of a compacted log, for example because it
+// was written twice. The log cleaner keeps only a key's last record, so the spare batch may be all that is left of those records.
+//
+// P is the batch's offset in the broker's log, and [V, VEnd) are the offsets at which clients see its records.
 type Location struct{ P, V, VEnd int64 }
 
-// ReadFunc reads spare batches, which are second copies of records in a compacted log. It sends one request, which begins at the broker's
-// offset p. The map's keys are the broker's offsets, and the batches carry the offsets that clients see. A batch that the log cleaner has
-// removed meanwhile is missing.
+// ReadFunc reads spare batches from a compacted log. A spare batch repeats earlier records, for example because it was written twice. It is
+// needed because the log cleaner may have removed the earlier copy.
+//
+// A ReadFunc sends one request, which begins at the broker's offset p. The map's keys are the broker's offsets, and the batches carry the
+// offsets that clients see. A batch that the log cleaner has removed meanwhile is missing.
 type ReadFunc func(ctx context.Context, p int64) (map[int64]protocol.Batch, error)
 
-// Merger merges the batches of a compacted log with second copies of the same records (spare batches). It emits each record once and in
-// order, even if the log cleaner has removed one of the copies.
+// Merger recovers all records of a compacted log in which some records were written twice. The log cleaner may have removed a record's
+// first copy in favour of the second, which is in a hidden batch (a spare batch). The Merger combines the visible batches with the spare
+// batches, and emits each record once and in order.
 type Merger struct {
-	locations []Location // the spare batches that are not yet loaded, sorted by V
+	locations []Location // the spare batches that are not yet loaded, sorted by their first offset as clients see it
 	read      ReadFunc
 	readAhead map[int64]protocol.Batch // spare batches that were read before they are needed, by the broker's offset
 	wanted    map[int64]bool           // the broker's offsets of the batches in locations
@@ -54,8 +59,8 @@ func New(locations []Location, from int64, read ReadFunc) *Merger {
 	return w
 }
 
-// Add accepts the log's next batch of committed records. It emits all remaining records below the end of that batch, each once and in
-// order.
+// Add accepts the log's next batch of committed records, and emits all records up to that batch's end that have not been emitted yet. If
+// the log cleaner has removed some of them, they are taken from a second copy later in the log. Each record is emitted once and in order.
 func (w *Merger) Add(ctx context.Context, b protocol.Batch, emit func(protocol.Batch) error) error {
 	if err := w.EmitUpTo(ctx, b.BaseOffset(), emit); err != nil || b.NextOffset() <= w.position {
 		return err
@@ -64,7 +69,8 @@ func (w *Merger) Add(ctx context.Context, b protocol.Batch, emit func(protocol.B
 	return w.emitNext(ctx, b.NextOffset(), emit)
 }
 
-// EmitUpTo emits the remaining records below the offset to, which exist only in spare batches.
+// EmitUpTo emits all records below the given offset that have not been emitted yet. These records are in no batch that was passed to Add,
+// so they are read from their second copies later in the log.
 func (w *Merger) EmitUpTo(ctx context.Context, to int64, emit func(protocol.Batch) error) error {
 	for w.position < to {
 		end := to // Each step goes only to the end of the next spare batch, which limits the memory in use.
@@ -93,7 +99,8 @@ func (w *Merger) emitNext(ctx context.Context, end int64, emit func(protocol.Bat
 	if len(w.current) == 1 {
 		return w.emitSlice(w.current[0], from, end, emit)
 	}
-	// If several batches contain a record, the record is taken from the batch with the most records. So few batches need to be split.
+	// A record that was written twice is in several batches. It is taken from the batch with the most records, because fewer batches must
+	// then be split.
 	slices.SortStableFunc(w.current, func(a, b protocol.Batch) int { return cmp.Compare(b.NumRecords(), a.NumRecords()) })
 	type record struct {
 		offset int64

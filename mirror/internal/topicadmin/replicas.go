@@ -20,9 +20,11 @@ func Replicas(ps kadm.PartitionDetails) (least int) {
 	return least
 }
 
-// replicasFor chooses a new topic's replication factor, unless the Admin has a fixed one. It takes the source's factor, or else the highest
-// that the destination accepts, but never less than the destination's default. request is the value to send in CreateTopics. n is the
-// resulting number of replicas, or 0 if unknown.
+// replicasFor chooses a new topic's replication factor, unless the Admin has a fixed one. It tries the source's factor first, and then
+// lower factors until the destination accepts one. It never goes below the destination's default.
+//
+// The result request is the factor to send in CreateTopics, where -1 selects the default. The result n is the number of replicas that the
+// topic will then get, or 0 if unknown.
 //
 // replicasFor lets the controller validate each factor, because the number of running brokers is not a reliable limit. A broker that is
 // down can still get a replica, and a policy may set its own limits.

@@ -22,8 +22,8 @@ type Facts struct {
 	CleanerPaused bool
 	// Filling is true while a partition still has to delete the empty records of its fill.
 	Filling bool
-	// FailedOver is true if nothing is mirrored into the topic any more. Rules, Replicas and HiddenBytes are then ignored, because a
-	// failover must work with only the data in the ledger.
+	// FailedOver is true if nothing is mirrored into the topic any more. Rules, Replicas and HiddenBytes are then ignored. They come from
+	// the mirror's configuration or from the source, and a failover must work even if both are gone.
 	FailedOver bool
 }
 
@@ -53,7 +53,8 @@ func (f Facts) Plan() Plan {
 		}
 	}
 	p := PlanChanges(f.Topic, want, set)
-	// The key is never listed as set by Lockstep, because an earlier Lockstep release would then try to delete the config.
+	// p.Set is stored in the ledger, and lists the configs that Lockstep deletes once they are no longer wanted. It must not list
+	// remote.storage.enable, because an earlier Lockstep release that read the list would try to delete that config.
 	delete(p.Set, RemoteStorage)
 	f.couplePolicyAndRetention(p, want)
 	for _, k := range CleanerPauseKeys() {
@@ -73,17 +74,17 @@ func (f Facts) HasFillPolicy() bool {
 	if !f.Source.onlyCompacted() {
 		return false // Only a topic whose policy lacks delete needs a different policy for its fill.
 	}
-	// f.Set has the values that Lockstep has set, and f.Topic has the values in force. Both must match, because somebody else could have
-	// set the same policy.
+	// The topic must have fillPolicy now (f.Topic). Lockstep must also have set that value itself (f.Set), because somebody else could have
+	// chosen the same policy.
 	return f.Set["cleanup.policy"] == fillPolicy && f.Topic["cleanup.policy"].Value == fillPolicy
 }
 
 // onlyCompacted reports whether the cleanup policy is compact without delete. Brokers refuse DeleteRecords on such a topic.
 func (c Configs) onlyCompacted() bool { return c.Compacted() && !c.deletes() }
 
-// allowFill adds delete to the cleanup policy of a compacted topic during a fill. With delete in the policy, retention would delete records
-// from the topic's other partitions. So retention is turned off first, and a later config change adds delete. After the fill, delete is
-// removed first, and a later change restores retention.
+// allowFill adds "delete" to the cleanup policy of a compacted topic during a fill, so that the fill can remove its empty records. That
+// policy also turns retention on for the whole topic, including the partitions that already have mirrored records. So one config change
+// first makes retention unlimited, and a later change adds "delete". After the fill, the two changes are undone in reverse order.
 func (f Facts) allowFill(want map[string]string) {
 	switch {
 	case !f.Source.onlyCompacted():
@@ -99,8 +100,10 @@ func (f Facts) allowFill(want map[string]string) {
 	}
 }
 
-// couplePolicyAndRetention makes p set the cleanup policy and the retention together, on a compacted topic that may be filled. Otherwise
-// one instance could add delete to the policy while another instance restores a retention limit. The brokers would then delete records.
+// couplePolicyAndRetention makes p set a compacted topic's cleanup policy and retention together, if the mirror fills new partitions.
+//
+// During a fill, Lockstep makes retention unlimited and adds "delete" to the policy. Afterwards it undoes both. If the two were set
+// separately, one instance could add "delete" while another instance restores the retention limit. The brokers would then delete records.
 func (f Facts) couplePolicyAndRetention(p Plan, want map[string]string) {
 	if !f.Rules.Fills || !f.Source.onlyCompacted() {
 		return
@@ -118,8 +121,8 @@ func (f Facts) couplePolicyAndRetention(p Plan, want map[string]string) {
 	}
 }
 
-// Optional returns the config keys that the destination may refuse to change. The topic is mirrored despite such a refusal. The keys are in
-// the order in which they are tried.
+// Optional returns the keys of the configs without which the topic can still be mirrored. If the destination refuses a change of several
+// configs, Lockstep changes the optional ones one by one, in the order of this list.
 func (f Facts) Optional() []string {
 	implied := f.Implied()
 	own, _ := f.Source.Split()
@@ -129,7 +132,9 @@ func (f Facts) Optional() []string {
 	return append(slices.Sorted(maps.Keys(own)), implied...)
 }
 
-// Implied returns those keys of [Facts.Optional] that Lockstep derives from the source's broker defaults, replicas or tiered storage.
+// Implied returns the keys of the configs that Lockstep may set on the copy although nobody has set them on the source's topic. These are
+// the limits that the source's topic inherits from its brokers, the configs of tiered storage, and min.insync.replicas. All of them are
+// [Facts.Optional].
 func (f Facts) Implied() []string {
 	return slices.Concat(Inherited(f.Source, f.Rules.Filter), f.tierKeys(), []string{minInSync})
 }
@@ -138,8 +143,8 @@ func (f Facts) Implied() []string {
 func (f Facts) isRequired(key string) bool {
 	switch key {
 	case "retention.ms", "retention.bytes":
-		// During a fill, a compacted topic has delete in its cleanup policy. Retention must then be off, or the brokers would delete
-		// records that the source keeps. Rules.Fills means that a fill may come, and f.Set shows whether a fill has already changed the
+		// A fill must delete its empty records, so Lockstep adds "delete" to a compacted topic's cleanup policy. Retention must then be
+		// off, or the brokers would delete records that the source keeps. This applies if a fill may come, or has already changed the
 		// policy.
 		mayHaveFillPolicy := f.Rules.Fills || f.Set["cleanup.policy"] == fillPolicy
 		return f.Source.onlyCompacted() && mayHaveFillPolicy
@@ -189,14 +194,16 @@ func (f Facts) restore() Plan {
 	return p
 }
 
-// afterFailover returns the value that an overridden key should have after a failover. It returns false if the source has no such config.
+// afterFailover returns the value that a topic config should have after a failover. key is one of the configs that Lockstep overrides while
+// it mirrors. afterFailover returns false if the source has no such config.
 func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 	src, ok := f.Source[key]
 	switch key {
 	case "cleanup.policy":
 		if src.Value != have.Value && !f.HasFillPolicy() {
-			// The policy stays as it is. Compaction could keep a hidden record in place of a visible record with the same key. Lockstep
-			// prevents that by rewriting the visible record, but can do so only while it mirrors the partition (H1).
+			// The source's policy differs from the copy's, and is not applied, because it might turn compaction on. Compaction could keep a
+			// hidden record in place of a visible record with the same key. Lockstep prevents that by rewriting the visible record, but can
+			// do so only while it mirrors the partition (H1).
 			return have, true
 		}
 	case "retention.bytes":
@@ -210,8 +217,8 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 		case room > 0 && keep <= 0:
 			return have, true // Lockstep adds room only to a positive limit, so somebody else has set this value.
 		}
-		// The room for hidden records was rounded up to whole segments, so one segment is subtracted now. The rest of the room stays,
-		// because hidden records still count towards the limit after the failover.
+		// Hidden records still count towards the limit after the failover, so most of the room stays. But the room was rounded up to whole
+		// segments, and can be up to one segment too large. So one segment is subtracted.
 		room -= max(f.Source.Int("segment.bytes"), 1)
 		if room > 0 {
 			return Entry{strconv.FormatInt(keep+room, 10), true}, true
@@ -224,7 +231,7 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 	return src, ok
 }
 
-// Relevant returns the entries of a source topic on which [Facts.Plan] depends.
+// Relevant returns those configs of a source topic on which [Facts.Plan] depends.
 func Relevant(src Configs) Configs {
 	keys := append(overridden(), minInSync)
 	for _, g := range limitConfigs(src) {

@@ -21,8 +21,8 @@ type Entry struct {
 // those that the topic only inherits.
 type Configs map[string]Entry
 
-// neverSynced lists the configs that are not copied from the source. Each of them either describes how a cluster stores its replicas, or is
-// computed by [Wanted].
+// neverSynced lists the configs whose values are not simply copied from the source. Some describe how a cluster stores its replicas. For
+// the rest, [Wanted] chooses a value that keeps mirrored records intact.
 var neverSynced = map[string]bool{
 	"unclean.leader.election.enable":                true,
 	"min.insync.replicas":                           true, // computed in replicas.go
@@ -98,11 +98,11 @@ type Rules struct {
 //   - The timestamp type is CreateTime without bounds, because the broker would otherwise overwrite or reject the source's timestamps.
 //   - The destination's share groups may not use the topic as a dead-letter queue.
 //   - max.message.bytes is at least the source's effective value.
-//   - On a compacted topic, min.compaction.lag.ms has a minimum, which gives Lockstep time to supersede hidden records (H1).
-//     max.compaction.lag.ms is at least as high.
+//   - On a compacted topic, both compaction lags are at least rules.MinLag. Compaction could replace a visible record with a later hidden
+//     record of the same key. The lag gives Lockstep time to write the visible record again (H1).
 //
-// known has the keys that the destination supports. For example, its version decides which timestamp bounds exist. Unsupported keys are
-// omitted from the result.
+// The parameter known lists the configs that the destination supports, which depend on the Kafka version. Unsupported configs are omitted
+// from the result.
 func Wanted(src, known Configs, rules Rules) map[string]string {
 	want := map[string]string{}
 	for k, e := range src {

@@ -78,8 +78,8 @@ func (f *TopicFilter) Excluded(topic string) bool {
 	return !ledger.IsDrillTopic(topic) && Matches(f.exclude, topic)
 }
 
-// WithDrills returns a filter that also selects the drill topics for which running returns true. The include and exclude expressions never
-// apply to drill topics, so no other mirror of the same source copies them.
+// WithDrills returns a filter that also selects a drill's stand-in topic if running(topic) is true. Only the mirror that runs the drill
+// should copy that topic. So topics.include and topics.exclude never apply to drill topics, in this or any other mirror's filter.
 func WithDrills(f *TopicFilter, running func(name string) bool) *TopicFilter {
 	if f == nil {
 		return nil
@@ -89,25 +89,27 @@ func WithDrills(f *TopicFilter, running func(name string) bool) *TopicFilter {
 	return &with
 }
 
-// Within returns a filter that is limited to one wave of a mirror, or to the topics that are in no wave. has reports whether a topic
-// belongs to that part of the mirror. The other topics are not selected, but [TopicFilter.Excluded] doesn't report them, because an
-// excluded topic would be failed over.
+// Within returns a filter that is limited to one part of a mirror: one wave, or the topics that are in no wave. A topic belongs to that
+// part if has(topic) is true.
+//
+// Topics outside the part are not selected, but they don't count as [TopicFilter.Excluded]. That matters because, by default, Lockstep
+// fails a mirrored topic over as soon as it is excluded.
 func Within(f *TopicFilter, has func(name string) bool) *TopicFilter {
 	part := *f
 	part.within = has
 	return &part
 }
 
-// WithReadOnlyOnExclude returns a filter for topics.on_exclude: hold. A mirrored topic that becomes excluded then stays read-only instead
-// of being failed over.
+// WithReadOnlyOnExclude returns a filter under which a mirrored topic stays read-only when topics.exclude begins to match it. By default,
+// such a topic is failed over. The setting `topics.on_exclude: hold` selects this filter.
 func (f *TopicFilter) WithReadOnlyOnExclude() *TopicFilter {
 	with := *f
 	with.readOnlyOnExclude = true
 	return &with
 }
 
-// WithAllSourceIDs returns a filter for topics.source_ids: all. Clients then see the source's topic id for every mirrored topic, and not
-// only for new topics.
+// WithAllSourceIDs returns a filter for the setting `topics.source_ids: all`. With this setting, clients see the source's topic id for
+// every mirrored topic. By default, a topic keeps its own id if it existed on the destination before mirroring began.
 func (f *TopicFilter) WithAllSourceIDs() *TopicFilter {
 	all := *f
 	all.allIDs = true

@@ -59,8 +59,8 @@ func Inherited(src Configs, f ConfigFilter) (keys []string) {
 // has set. It is an input for planning the topic's config changes.
 type Destination struct {
 	Topic Configs // nil if the topic has yet to be created
-	// Defaults has the configs of some other topic on the destination. The entries that are not Dynamic show the values that a topic
-	// inherits.
+	// Defaults shows the destination's default configs, even before the topic exists. They are read from another topic on that cluster. If
+	// that topic sets a config itself (Dynamic), the config's default is unknown.
 	Defaults Configs
 	Set      map[string]string // the values that Lockstep has set on the topic
 }

@@ -11,8 +11,9 @@ type Replicas struct {
 	Configured          bool // the mirror's replication_factor is set
 }
 
-// cappedMinInSync returns the source's min.insync.replicas, lowered to fit the copy's replication factor. If the source's topic stays
-// writable with one replica down, the result keeps a copy with fewer replicas writable in that case too.
+// cappedMinInSync returns the source's min.insync.replicas, lowered to fit the copy's replication factor. If the source's topic accepts
+// writes while one replica is down, the copy should too. So if the copy has fewer replicas than such a topic, the result is at most the
+// copy's factor minus one, but at least 1.
 func (f Facts) cappedMinInSync() int64 {
 	n := f.Source.Int(minInSync)
 	srcReplicas := int64(f.Replicas.Source)
@@ -35,8 +36,8 @@ func (f Facts) minInSync() int64 {
 	// Dynamic means that the value is set on the topic itself. f.Set has the values that Lockstep has set on the topic.
 	setByOperator := have.Dynamic && have.Value != f.Set[minInSync]
 	if setByOperator && (!src.Dynamic || number(have.Value) != n) {
-		// The operator's value takes precedence. The exception is when the value equals n and the source's topic sets the key too. Lockstep
-		// then treats the value as its own, so that later changes on the source are copied.
+		// The operator's value takes precedence, with one exception: the source's topic sets the config too, and the operator has chosen
+		// the value that Lockstep would set. Lockstep then treats the value as its own, so that later changes on the source are copied.
 		return 0
 	}
 

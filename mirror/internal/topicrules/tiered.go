@@ -12,9 +12,9 @@ import (
 // RemoteStorage is the key that makes a topic tiered.
 const RemoteStorage = confignote.RemoteStorage
 
-// tierConfigs returns the keys of tiered storage that are copied from a tiered topic. remote.storage.enable is tried last, because brokers
-// validate the other keys against it. The keys that turn tiering off are never copied, because the copy may need tiering for longer than
-// the source.
+// tierConfigs returns the names of the tiered-storage configs that are copied from a tiered topic. If Lockstep has to set them one by one,
+// it follows this order. remote.storage.enable comes last, because brokers validate the other configs against it. The configs that turn
+// tiering off are never copied, because the copy may need tiering for longer than the source.
 func tierConfigs() []string {
 	return []string{"local.retention.bytes", "local.retention.ms", "remote.copy.lag.bytes", "remote.copy.lag.ms", RemoteStorage}
 }
@@ -26,9 +26,9 @@ func (f Facts) copiesTiering() bool {
 	return f.Source.Tiered() && f.Rules.Filter.Selects(RemoteStorage)
 }
 
-// tierKeys returns the keys of tierConfigs that both clusters support, and that configs.include and configs.exclude select. The destination
-// would refuse an unsupported key. f.Defaults lists all keys that the destination supports, because it has the configs of another topic on
-// that cluster.
+// tierKeys returns the names of the tiered-storage configs to copy. Both clusters must support a config, because the destination would
+// refuse an unknown one. configs.include and configs.exclude must select the config too. The destination supports the configs that occur in
+// f.Defaults.
 func (f Facts) tierKeys() (keys []string) {
 	if !f.copiesTiering() || len(f.TieringWarnings()) > 0 {
 		return nil
@@ -44,12 +44,12 @@ func (f Facts) tierKeys() (keys []string) {
 	return keys
 }
 
-// addTierConfigs adds the source's configs of tiered storage to want. If the source only inherits a value, a value that an operator has set
-// on the copy takes precedence.
+// addTierConfigs adds the source's tiered-storage configs to want. An operator's value on the copy takes precedence over a default of the
+// source's brokers.
 //
-// set lists the configs that Lockstep has set, and that it deletes when they are no longer wanted. If the source isn't tiered, the keys of
-// tiered storage are removed from set, so that Lockstep never turns tiering off. Turning it off would delete the remote records. Also, a
-// former source still needs tiering during a failback from a cluster without tiered storage.
+// addTierConfigs also makes sure that Lockstep never turns tiering off, which would delete the remote records. For example, a tiered topic
+// must stay tiered during a failback from a cluster without tiered storage. Lockstep deletes an unwanted config only if the map set
+// contains it. So if the source isn't tiered, the tiered-storage configs are removed from that map.
 func (f Facts) addTierConfigs(want, set map[string]string) {
 	for _, k := range tierConfigs() {
 		if k == RemoteStorage || !f.copiesTiering() {

@@ -14,15 +14,16 @@ const (
 	boundAfter  = "message.timestamp.after.max.ms"
 )
 
-// hasSplitBounds reports whether the brokers support the two newer keys, boundBefore and boundAfter.
+// hasSplitBounds reports whether the brokers support message.timestamp.before.max.ms and message.timestamp.after.max.ms, which Kafka 3.6
+// introduced.
 func (c Configs) hasSplitBounds() bool {
 	_, known := c[boundBefore]
 	return known
 }
 
-// unbounded returns the value with which boundBefore and boundAfter allow any timestamp. That is normally math.MaxInt64. But Kafka 3 treats
-// math.MaxInt64 as "not set", and then uses legacyBound (LogConfig.getMessageTimestampBeforeMaxMs). So if legacyBound sets a limit, the
-// result is one less.
+// unbounded returns the value with which message.timestamp.before.max.ms and message.timestamp.after.max.ms allow any timestamp. That is
+// normally math.MaxInt64. But Kafka 3 treats math.MaxInt64 as "not set", and then uses message.timestamp.difference.max.ms instead
+// (LogConfig.getMessageTimestampBeforeMaxMs). So if that older config sets a limit, unbounded returns math.MaxInt64-1.
 func (d Destination) unbounded() string {
 	if min(parseLimit(d.Topic[legacyBound].Value), parseLimit(d.Defaults[legacyBound].Value)) < math.MaxInt64 {
 		return strconv.FormatInt(math.MaxInt64-1, 10)
@@ -30,9 +31,9 @@ func (d Destination) unbounded() string {
 	return strconv.FormatInt(math.MaxInt64, 10)
 }
 
-// replaceLegacyBound replaces legacyBound with boundBefore and boundAfter on a mirrored topic, if the brokers support those two keys.
-// legacyBound is deleted even if an operator has set it. Mirroring overrides every timestamp limit anyway, and Kafka 4 doesn't show the
-// key's value.
+// replaceLegacyBound replaces a mirrored topic's message.timestamp.difference.max.ms with message.timestamp.before.max.ms and
+// message.timestamp.after.max.ms, if the brokers support these newer configs. The old config is deleted even if an operator has set it.
+// Mirroring overrides every timestamp limit anyway, and Kafka 4 doesn't show the old config's value.
 func (d Destination) replaceLegacyBound(want, set map[string]string) {
 	if !d.Defaults.hasSplitBounds() {
 		return

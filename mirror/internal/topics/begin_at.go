@@ -28,11 +28,14 @@ type BeginAt struct {
 	Topics *topicrules.TopicFilter // the topics to which the setting applies
 }
 
-// beginState is an instance's progress in reading a mirror's starting offsets for topics.begin_at from the ledger. New topics that may skip
-// old records must wait until the instance has read all those offsets.
+// beginState is an instance's progress in reading from the ledger the offsets at which a mirror's copies begin. These offsets exist if
+// topics.begin_at is set, which skips old records. If that setting can apply to a new topic, the instance doesn't copy the topic until it
+// has read all the offsets.
 type beginState struct {
-	seen time.Time // when the ledger first showed that the current topic selection has its offsets
-	err  error     // why new topics can't be set up yet
+	// seen is when this instance first read in the ledger that the offsets have been chosen for the current topics.include and
+	// topics.exclude.
+	seen time.Time
+	err  error // why new topics can't be set up yet
 }
 
 // maySkipOldRecords reports whether topics.begin_at can apply to a topic. It never applies to a compacted topic, because the copy would
@@ -65,8 +68,9 @@ func (s *Syncer) decideBeginOffsets(ctx context.Context, l *Snapshot) error {
 		if s.begin.seen.IsZero() {
 			s.begin.seen = time.Now()
 		}
-		// The starting offsets are stored in other ledger partitions, which this instance may not have read yet. So wait until it has.
-		// Waiting is enough, because each partition looks up its own offset when its mirroring begins.
+		// The ledger says that the starting offsets have been chosen. But the ledger topic has many partitions, so this instance may not
+		// have read the offsets themselves yet. Wait until it has. The offsets are not needed here: each is looked up when mirroring of its
+		// partition begins.
 		if _, read := view.SyncedSince(s.begin.seen); !read {
 			return ErrPending
 		}
@@ -134,7 +138,7 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 			// The source has mirrored the topic from this cluster. So this is a failback, which must not skip any record.
 		case l.Unproxied[name]:
 			// The source's topic is itself a copy, and is read directly from the brokers. The brokers' offsets differ from the offsets that
-			// clients see through Lockstep (H18).
+			// clients see through Lockstep, so a starting offset from the brokers would be wrong (H18).
 		default:
 			names = append(names, name)
 		}
@@ -144,9 +148,8 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 
 // storeBeginOffsets queries the source for the offsets at which the copies of the named topics begin, and stores the offsets in the ledger.
 //
-// A starting offset is never above the last stable offset, so an open transaction is copied in full. It is even at least one offset lower,
-// so that the copy isn't empty. An empty copy has no leader epoch, and a failback needs one to verify that the copy continues the source's
-// log.
+// A starting offset is at most the last stable offset minus one. So an open transaction is copied in full, and the copy isn't empty. An
+// empty copy has no leader epoch, and a failback needs one to verify that the copy continues the source's log.
 func (s *Syncer) storeBeginOffsets(ctx context.Context, l *Snapshot, names []string) error {
 	if len(names) == 0 {
 		return nil
@@ -187,9 +190,11 @@ func (s *Syncer) storeBeginOffsets(ctx context.Context, l *Snapshot, names []str
 	return nil
 }
 
-// ensureBeginOffsets makes sure that the ledger has a topic's starting offsets before any partition is truncated or copied. began is true
-// if copying of the topic has begun. t.takenOver has the partitions that contained records on the destination before mirroring, and is nil
-// if the destination had no such topic.
+// ensureBeginOffsets makes sure that the ledger has the offsets at which a topic's copy begins, if topics.begin_at skips old records. It
+// must run before any partition is copied, or is truncated by a failback. The parameter began is true if copying of the topic has begun.
+//
+// t.takenOver has the partitions that contained records on the destination before mirroring. It is nil if the destination had no such
+// topic.
 func (s *Syncer) ensureBeginOffsets(ctx context.Context, t *Topic, began bool) error {
 	name, view := t.Source.Topic, s.local.View
 	if err := s.refuseAutoCreated(ctx, t); err != nil {
@@ -202,9 +207,11 @@ func (s *Syncer) ensureBeginOffsets(ctx context.Context, t *Topic, began bool) e
 		return s.begin.err
 	}
 
-	// In a failback, the source's topic is a copy that may have skipped old records because of topics.begin_at. The mirror needs that
-	// copy's starting offsets. Otherwise it would treat the skipped records as deleted, and delete them on this cluster too. This may be a
-	// failback if the topic already exists on this cluster, or if a partition still awaits log alignment.
+	// In a failback, the other cluster has earlier copied the topic from this cluster, and may have skipped old records because of
+	// topics.begin_at. Those records must not be mistaken for deleted ones, or the mirror would delete them on this cluster too. So the
+	// other cluster's starting offsets are stored in this cluster's ledger.
+	//
+	// A failback is possible if the topic already exists on this cluster, or if a partition still awaits log alignment.
 	maybeFailback := t.takenOver != nil
 	view.EachOf(name, func(e *ledger.Partition) {
 		maybeFailback = maybeFailback || awaitsAlignment(e)
@@ -241,8 +248,8 @@ func (s *Syncer) missingKeysWarnings(t *Topic) (warnings []string) {
 			return
 		}
 		if e.Log.Start > 0 && e.Log.Start == beginnote.Of(s.local.View, e.Record) {
-			// The log still starts at the offset that topics.begin_at chose. So the older records were skipped, and not deleted on the
-			// source.
+			// The log still starts at the offset that topics.begin_at chose. So the older records are missing because they were skipped,
+			// rather than because the source deleted them.
 			warnings = []string{
 				`the topic is compacted now, and its copy lacks the keys that were last written before topics.begin_at: see "Start a topic anew" in docs/troubleshooting.md`,
 			}

@@ -23,8 +23,9 @@ import (
 // [topicrules.Facts] computes a topic's configs. This file applies them at each sync, and once more at a planned failover.
 // configs_restore.go applies them after a failover.
 
-// configSync is the outcome of one pass that gives a destination topic the configs that mirroring needs. It lists the values that were
-// already in force, and those that Lockstep had to set. The next pass uses it to detect that somebody else has reverted those values.
+// configSync is the outcome of one pass that gives a destination topic the configs that mirroring needs. It lists Lockstep's config values
+// on the topic, whether this pass or an earlier one set them. If the next pass finds one of these values changed, somebody else has
+// reverted it.
 type configSync struct {
 	at     time.Time          // when the sync began to apply the configs for mirroring; zero if it didn't apply them
 	source topicrules.Configs // the source's configs from which the destination's were computed
@@ -71,7 +72,9 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 		Replicas:    topicrules.Replicas{Source: topicadmin.Replicas(t.Source.Partitions), Configured: s.o.Replicas > 0},
 	}
 	var note *confignote.Topic
-	if began { // If copying has not begun, any note in the ledger belongs to an earlier topic with this name.
+	if began {
+		// Read the source's configs from the ledger only if copying has begun. Before that, any stored configs belong to an earlier topic
+		// with this name.
 		note, _ = confignote.TopicNote.Get(view, name) // An unreadable note is rewritten from the source's configs.
 	}
 	if s.configsOutdated(ctx, name, note, src) {
@@ -90,8 +93,8 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 		facts.Topic = now
 		facts.Replicas.Destination = replicas
 		facts.CleanerPaused = cleanerPaused(view, name)
-		// The ledger stores the config values that Lockstep has set. They are used for any existing topic, even if began is false, because
-		// an instance may have created the topic a moment ago.
+		// stored has the config values that Lockstep has set on the topic, according to the ledger. They are read whenever the topic
+		// exists, even if copying has not begun. The reason is that an instance may have created the topic with these values a moment ago.
 		var stored map[string]string
 		if now != nil {
 			stored = view.TopicConfigs(name)
@@ -161,7 +164,7 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 }
 
 // storeRefusedKeys stores a warning in the ledger for each config key that the destination has refused. A failover's report needs these
-// warnings, and a sync's own warnings disappear when mirroring ends.
+// warnings. The Syncer has them in memory too, but drops them when mirroring of the topic ends.
 func (s *Syncer) storeRefusedKeys(ctx context.Context, topic string, note *confignote.Topic, keys []string) error {
 	var texts []string
 	for _, k := range keys {
@@ -174,9 +177,9 @@ func (s *Syncer) storeRefusedKeys(ctx context.Context, topic string, note *confi
 	return s.local.Writer.PutNotes(ctx, confignote.TopicNote.New(topic, *note))
 }
 
-// filling reports whether a partition of the topic has to delete the empty records of its fill, now or soon. A compacted topic needs delete
-// in its cleanup policy for that. A destination may not allow fills at all. So the result is false until the ledger shows that a fill of
-// the topic has begun.
+// filling reports whether a partition of the topic has to delete the empty records of its fill, now or soon. To allow that, Lockstep must
+// add "delete" to a compacted topic's cleanup policy. That change would be needless on a destination that refuses fills. So the result is
+// false until the ledger shows that a fill of the topic has begun.
 func (s *Syncer) filling(topic string) bool {
 	view := s.local.View
 	var fillBegun, due bool
@@ -195,12 +198,14 @@ func (s *Syncer) fillDue(p *ledger.Partition, f *ledger.Fill) bool {
 	if neverMirrored && (s.o.Rules.Fills || f != nil) {
 		return true // The fill has begun, or will begin because the mirror fills new partitions.
 	}
-	// A broker's crash can move the log start back, and the empty records must then be deleted again (H29).
+	// A broker's crash can move the log start back, so that the empty records that the fill had deleted reappear. The mirror then stores
+	// FillerAwaitsDeletion in the ledger until it has deleted them again (H29).
 	return f != nil && f.Reached == ledger.FillerAwaitsDeletion
 }
 
-// configsOutdated reports whether src, the configs that a sync read from the source's topic, have changed on the source since then. Another
-// instance may already have applied the change, and a slow sync must not undo it just before a failover.
+// configsOutdated reports whether the configs of the source's topic have changed since the caller read them into src. Another instance may
+// already have copied the newer configs to the destination. Applying src would then overwrite them with old values, and a failover at that
+// moment would leave the old values in place.
 func (s *Syncer) configsOutdated(ctx context.Context, topic string, note *confignote.Topic, src topicrules.Configs) bool {
 	own, _ := src.Split()
 	if note == nil || maps.Equal(note.Own, own) {
@@ -211,7 +216,8 @@ func (s *Syncer) configsOutdated(ctx context.Context, topic string, note *config
 	return err == nil && !maps.Equal(now, own)
 }
 
-// initialManagedConfigs returns the config values that are treated as set by Lockstep when mirroring of a topic begins.
+// initialManagedConfigs returns the config values that count as set by Lockstep, rather than by an operator, when mirroring of a topic
+// begins. Lockstep deletes such a config from the topic once it is no longer wanted.
 func (s *Syncer) initialManagedConfigs(
 	topic string,
 	have topicrules.Configs,
@@ -232,9 +238,9 @@ func (s *Syncer) initialManagedConfigs(
 	return set
 }
 
-// detectReverts checks whether somebody else has reverted configs that Lockstep had set, so that the operator can be warned. last is the
-// previous sync's outcome, now has the topic's current configs, and p has the planned changes. unbroken is true if no failover has restored
-// the topic's configs since the previous sync.
+// detectReverts checks whether somebody else has reverted configs that Lockstep had set, so that the operator can be warned. It compares
+// the topic's current configs (now) and the planned changes (p) with the outcome of the previous pass (last). The flag unbroken is false if
+// a failover has restored the source's configs since that pass, which doesn't count as a revert.
 func (f *configSync) detectReverts(last configSync, now topicrules.Configs, p topicrules.Plan, unbroken bool) {
 	f.found = maps.Clone(p.Set)
 	f.altered = p.Alter
@@ -247,8 +253,8 @@ func (f *configSync) detectReverts(last configSync, now topicrules.Configs, p to
 		}
 		setAgain := ok && unbroken && was == p.Alter[k] // The plan sets a value that the topic had after the last sync.
 		if setAgain && now[k].Value != was {
-			// The topic no longer has the value, so somebody has reverted it. The plan alone doesn't prove that, because during a fill the
-			// plan also repeats values that are in force.
+			// The topic no longer has the value, so somebody has reverted it. Checking setAgain is not enough: during a fill, p also sets
+			// some values that the topic still has.
 			gone = append(gone, fmt.Sprintf("%s=%s", k, was))
 		}
 	}
@@ -258,11 +264,12 @@ func (f *configSync) detectReverts(last configSync, now topicrules.Configs, p to
 	}
 }
 
-// GuardInterval is how often Lockstep checks the configs of a topic on which somebody has recently reverted them.
+// GuardInterval is how often Lockstep checks a topic's configs after somebody else has overwritten values that Lockstep set for mirroring.
 const GuardInterval = time.Second
 
-// guardConfigs polls the topics whose configs somebody has recently reverted, and triggers a sync as soon as they are reverted again. The
-// brokers' retention and log cleaner then rarely run with the wrong configs.
+// guardConfigs polls the topics on which somebody else has recently overwritten configs that Lockstep set for mirroring. If that happens
+// again, guardConfigs has Lockstep's values set again at once. This leaves the brokers little time to apply retention or compaction with
+// the wrong configs.
 func (s *Syncer) guardConfigs(ctx context.Context) {
 	tick := time.NewTicker(GuardInterval)
 	defer tick.Stop()
@@ -278,8 +285,8 @@ func (s *Syncer) guardConfigs(ctx context.Context) {
 		}
 		now, _ := topicadmin.Configs(ctx, s.dst, sortedKeys(contested)...) // the sync reports errors
 		for name, have := range now {
-			// Request a sync if a value has been reverted, or if the last sync has just set values. In the second case, the new sync
-			// confirms that the values are in force, so that a later revert can be detected.
+			// Request a sync of the topics if a value has been reverted. Request one too if the last sync has just set values. The check
+			// here covers only the values that a sync has found in force (f.found), so another sync must find the new values first.
 			if f := contested[name]; len(f.altered) > 0 || !(topicrules.Plan{Alter: f.found}).IsApplied(have) {
 				s.RequestSync()
 			}
@@ -290,8 +297,8 @@ func (s *Syncer) guardConfigs(ctx context.Context) {
 // Contested reports whether somebody has recently reverted configs that Lockstep had set on a topic.
 func (s *Syncer) Contested(topic string) bool { return s.lastConfigSync(topic).contested() }
 
-// PendingConfigs checks whether a sync has given a topic the configs that mirroring needs, later than the time since. If so, it returns
-// nil. Otherwise it returns a text that says what the topic is waiting for, and requests a sync if necessary.
+// PendingConfigs returns nil if Lockstep has given a topic the configs that mirroring needs, and did so after the given time. Otherwise it
+// returns a text that says what the topic is waiting for, and requests that the configs be applied if necessary.
 func (s *Syncer) PendingConfigs(topic string, since time.Time) []string {
 	if s.lastConfigSync(topic).at.After(since) {
 		return nil
@@ -304,7 +311,8 @@ func (s *Syncer) PendingConfigs(topic string, since time.Time) []string {
 		return []string{why}
 	}
 
-	// A sync has already begun later than the time since, so none is requested. If that sync has failed, it is retried automatically.
+	// A sync of the topics has already begun after the given time, so there is no need to request another. If that sync has failed, it is
+	// retried automatically.
 	err = cmp.Or(err, s.Err(topic))
 	if err != nil {
 		why += ": " + err.Error()
@@ -346,8 +354,8 @@ func (s *Syncer) SyncsConfigs(topic string) bool {
 	return false
 }
 
-// SyncChangedConfigs runs a sync if the source has changed the configs of any of the given topics. missed gives the reason for each topic
-// whose configs may still differ.
+// SyncChangedConfigs checks whether the configs of the given topics have changed on the source. If so, it updates the destination's topics.
+// If a topic's configs may still differ between the clusters afterwards, the result missed maps the topic to the reason.
 func (s *Syncer) SyncChangedConfigs(ctx context.Context, topics []string) (synced bool, missed map[string]string) {
 	began := time.Now()
 	now, err := topicadmin.Configs(ctx, s.src, topics...)

@@ -89,8 +89,9 @@ func (lc *Local) dropNotes(ctx context.Context, notes []*ledger.Note) {
 	}
 }
 
-// restorable reports whether a topic's configs can be restored: the topic has failed over, and no partition still has the log cleaner
-// paused.
+// restorable reports whether a topic can now get the source's configs, in place of those that Lockstep set for mirroring. The topic must
+// have failed over. And if Lockstep has turned the log cleaner off to rewrite a partition's records, it must have turned the cleaner on
+// again.
 func (lc *Local) restorable(topic string) bool {
 	if p := lc.View.Partition(topic, 0); p != nil && p.Record != nil && p.Record.State != epoch.StateStopped {
 		return false // For a mirrored topic, this shortcut avoids checking every partition.

@@ -12,9 +12,9 @@ import (
 // Brokers count hidden batches towards retention.bytes just like visible ones. So while a mirrored topic has hidden batches, Lockstep adds
 // their size to the source's retention.bytes (M6).
 
-// hiddenOffsets estimates how many of the broker's offsets, from start on, contain hidden records. The visible records lie in ranges of the
-// log that are called spans. So the offsets before the first span are hidden. So are the offsets between a span's last visible record and
-// the next span.
+// hiddenOffsets estimates how many of the broker's offsets contain hidden records. Offsets below start are not counted. The visible records
+// lie in ranges of the log that are called spans. The hidden offsets are those before the first span, and those between a span's last
+// visible record and the next span.
 func hiddenOffsets(l *epoch.Log, start int64) int64 {
 	var hidden int64
 	for i, s := range l.Spans {
@@ -23,8 +23,8 @@ func hiddenOffsets(l *epoch.Log, start int64) int64 {
 			prev := l.Spans[i-1]
 			from = prev.PEnd
 			if from < prev.PStart {
-				// The broker's offset at which prev's visible records end is unknown. It is estimated from the number of offsets that
-				// clients see in prev, which is an upper bound.
+				// It is unknown at which of the broker's offsets the previous span's visible records end. They occupy at most as many
+				// offsets as clients see in that span, so that number serves as the estimate.
 				from = prev.PStart + s.VStart - prev.VStart
 			}
 			from = max(from, start)
@@ -41,8 +41,8 @@ func withHiddenBytes(retention, hidden, segment int64) int64 {
 	return retention + (hidden+segment-1)/segment*segment
 }
 
-// roomForHidden returns how many bytes to add to the source's retention.bytes while a partition of the topic has hidden batches. It
-// estimates their size from the mean size of mirrored records. While that mean is unknown, it returns the amount that is currently added.
+// roomForHidden returns by how many bytes the copy's retention.bytes must exceed the source's, to make room for hidden batches. It
+// estimates their size from the mean size of mirrored records. While that mean is unknown, it returns the current difference.
 func (s *Syncer) roomForHidden(ctx context.Context, topic string, partitions int, src, have topicrules.Configs) (int64, error) {
 	keep := src.Int("retention.bytes")
 	if keep <= 0 || have == nil {

@@ -24,8 +24,8 @@ type deletionScan struct {
 	found  map[string]kadm.TopicDetail // the source's selected topics
 	listed time.Time
 	covers func(topic string) bool // reports whether this search is responsible for a topic
-	// fenced is true while a switch makes the clients' requests wait. If topics.delete_after is set, the copies of topics that clients have
-	// deleted are then deleted at once.
+	// fenced is true while a switch makes the clients' requests wait. The clients are about to move to this cluster, and must not find a
+	// topic there that they have deleted. So if topics.delete_after is set, the copy of such a topic is deleted without that delay.
 	fenced bool
 }
 
@@ -78,9 +78,11 @@ func (s *Syncer) scanDeletions(ctx context.Context, r deletionScan) (drop []dele
 	return drop, unconfirmed, g.Wait()
 }
 
-// endUncopied cleans up after a topic that the source deleted before copying began. If Lockstep has already created an empty destination
-// topic, that topic is deleted too, because it would otherwise look like an ordinary topic. Such a topic is recognised by its id: clients
-// see the source's topic id only if Lockstep has created the topic.
+// endUncopied cleans up after a topic that the source deleted before copying began. Lockstep may already have created an empty topic on the
+// destination. That topic is deleted too, or clients would take it for an ordinary topic that still exists.
+//
+// A topic that existed on the destination beforehand must stay. The ledger distinguishes the two cases: only for a topic that Lockstep has
+// created does it say that clients are to see the source's topic id.
 func (s *Syncer) endUncopied(ctx context.Context, l topicLedgerState) error {
 	if shown := s.local.View.TopicIDs(l.Topic).Shown; shown.IsZero() || shown != l.Source {
 		return s.local.markEnding(ctx, l)
@@ -123,8 +125,9 @@ func (s *Syncer) dropUncopied(ctx context.Context, topic string, source ledger.I
 	return nil
 }
 
-// suspectedDeletions returns the topics whose deletion state in the ledger disagrees with the source's topic list in r. Most of them are
-// mirrored topics that the list no longer contains. The caller must still confirm each with all brokers.
+// suspectedDeletions returns the topics for which the ledger disagrees with the source's topic list in r about whether the topic is
+// deleted. Most of them are mirrored topics that the list no longer contains. One broker's metadata can be stale, so the caller must query
+// all brokers before it acts.
 func (s *Syncer) suspectedDeletions(ctx context.Context, r deletionScan) map[string]suspectedDeletion {
 	names := s.local.View.Topics()
 	for _, f := range deletenote.All(s.local.View) {
@@ -161,7 +164,8 @@ func (s *Syncer) suspectedDeletions(ctx context.Context, r deletionScan) map[str
 		}
 		switch Next(d.facts) {
 		case Keep:
-			// The deletion note must be written if this copy has none, or if the note is out of date.
+			// The source has deleted the topic, and the copy is kept. The ledger must say so. Report the topic only if that ledger entry
+			// (l.note) is missing or out of date.
 			if !l.note.AppliesTo(l.Copy) || l.note.Recreated != (d.facts.Source == Other) || l.note.Cause != d.cause {
 				out[name] = d
 			}
@@ -173,8 +177,8 @@ func (s *Syncer) suspectedDeletions(ctx context.Context, r deletionScan) map[str
 	return out
 }
 
-// isSourceOf reports whether the topic in l was copied by this mirror from its current source. Only then does the topic's absence from the
-// source mean that it was deleted.
+// isSourceOf reports whether this mirror's current source is the cluster from which this mirror copied a topic. l is the ledger's
+// information about the topic. If the result is false, the topic's absence from the source doesn't mean that it was deleted.
 func (s *Syncer) isSourceOf(l topicLedgerState) bool {
 	if l.Records == 0 {
 		return l.note != nil && (l.note.Mirror == s.o.Name || l.note.Mirror == "")
@@ -217,8 +221,8 @@ func (s *Syncer) compareSource(ctx context.Context, l topicLedgerState, t kadm.T
 	case l.stage == None:
 		return Other
 	case l.stage == Retired && l.note.Switched:
-		// The clients have switched to this cluster and deleted the topic. The result Same keeps any source topic with this name from being
-		// mirrored.
+		// The clients have switched to this cluster and deleted the topic. No source topic with this name may be mirrored now, whatever its
+		// id. So it is reported as the same topic that the clients deleted, which [Next] skips.
 		return Same
 	case l.Records > 0 && l.Cluster != s.State().Cluster:
 		return Same // topic ids of different clusters can't be compared
@@ -241,7 +245,9 @@ func (s *Syncer) compareSource(ctx context.Context, l topicLedgerState, t kadm.T
 	case r.Reading != epoch.Absent && r.Reading != epoch.Present:
 		return Doubtful // The source's ledger can't be read, so the topic may still be the same.
 	case r.OwnTopicID == epochstate.IDText(was):
-		return Doubtful // The source's brokers still have the topic under the id that is stored in this cluster's ledger.
+		// The source's brokers still use the id that the destination's ledger has stored. But the source's Lockstep shows another id, so
+		// the topic may or may not be the same.
+		return Doubtful
 	}
 	return Other
 }
@@ -252,8 +258,9 @@ func (s *Syncer) failbackMayReplace(topic string, present ledger.ID) bool {
 	mustKeep := false
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if r := e.Record; r != nil && r.SourceTopicID != present {
-			// The partition is a copy of an earlier source topic. It must be kept while it still mirrors that topic (Bound). It must also
-			// be kept after a failback without --discard-local, because the operator has not agreed to lose its records.
+			// The partition was copied from an earlier source topic, which has since been deleted and created again. The partition must be
+			// kept while it is still set to mirror the earlier topic (Bound). The partition must also be kept if its failback was requested
+			// without --discard-local, because the operator has not agreed to lose its records.
 			keepsRecords := r.State != epoch.StateStopped && !r.DiscardLocal
 			mustKeep = mustKeep || Bound(e) || keepsRecords
 		}
@@ -308,9 +315,11 @@ func (s *Syncer) dropCopies(ctx context.Context, now ledger.SyncedView, drop []d
 
 const notDeletedPrefix = "the source has deleted it, but it is still here: "
 
-// SyncIfChanged requests a sync if the source has changed since the last sync: its metadata or ledger shows a deleted topic or new
-// partitions. New partitions are urgent, because another instance may already be waiting for this instance to enter them in the ledger.
-// SyncIfChanged also requests a sync when a topic's lost ledger entries have been restored.
+// SyncIfChanged requests an update of the destination's topics if one of the following has happened since the last update:
+//   - The source's metadata or ledger shows that a topic was deleted.
+//   - A topic has new partitions on the source. This is urgent: each instance enters only its own share of them in the ledger, and the
+//     other instances wait until all are entered.
+//   - A topic's lost ledger entries have been restored.
 func (s *Syncer) SyncIfChanged(source Listing) {
 	st := s.State()
 	if time.Since(st.At) < time.Second {
@@ -337,7 +346,8 @@ func (s *Syncer) SyncIfChanged(source Listing) {
 	}
 }
 
-// SyncIfNew requests a sync if all, the list of the source's topics, has selected topics or partitions that the last sync didn't find.
+// SyncIfNew requests an update of the destination's topics if the source has new topics or partitions that the mirror selects. The
+// parameter all lists the source's current topics.
 func (s *Syncer) SyncIfNew(all kadm.TopicDetails) {
 	st := s.State()
 	switch {
@@ -379,11 +389,12 @@ func (s *Syncer) DeletedOnSource(ctx context.Context, listed kadm.TopicDetail) b
 	return int(partitions) < n
 }
 
-// SyncFailoverDeletions stores the source's topic deletions in the ledger, for the failover or switch that o describes. found has the
-// selected topics that the source has just listed.
+// SyncFailoverDeletions stores the source's topic deletions in the ledger, for the failover or switch that o describes. The parameter found
+// lists the source's current topics that the mirror selects.
 //
-// While a switch makes the clients' requests wait, SyncFailoverDeletions also deletes the copies that are due for deletion, and waits at
-// most timeout for that. kept gives the reason for each such copy that still exists.
+// If a switch is making the clients' requests wait and topics.delete_after is set, SyncFailoverDeletions also deletes copies. These are the
+// copies of topics that a client has deleted, or whose delay has passed. The timeout limits the wait for these deletions. The result kept
+// maps each copy that could not be deleted to the reason.
 func (s *Syncer) SyncFailoverDeletions(
 	ctx context.Context,
 	o *ledger.FailoverOrder,
@@ -401,8 +412,8 @@ func (s *Syncer) SyncFailoverDeletions(
 	s.keepOriginals(ctx, r)
 	if !r.fenced {
 		_, _, err = s.scanDeletions(ctx, r)
-		// A failover deletes no copy. The copies that the search returns are ignored, because the failover's commands may not have reached
-		// the ledger yet.
+		// A failover must delete no copy. scanDeletions may still return copies to delete, because the ledger may not show the failover's
+		// commands yet. So that result is ignored.
 		return nil, err
 	}
 
@@ -410,8 +421,8 @@ func (s *Syncer) SyncFailoverDeletions(
 	defer cancel()
 	kept = map[string]string{}
 	maps.Copy(kept, s.dropOriginals(ctx, r))
-	// The search must run after dropOriginals, which skips topics that have ledger entries. A regular sync may have just written such
-	// entries, and the search then handles the topic.
+	// The order matters. dropOriginals deletes only topics without ledger entries, and scanDeletions finds only topics with entries. A
+	// topic can get its entries at any moment, so scanDeletions must come second, or both could miss the topic.
 	drop, _, err := s.scanDeletions(ctx, r)
 	if len(drop) > 0 {
 		now, unread := s.currentLedger(ctx, r.listed) // This rarely waits, because AwaitClientNotes has usually just read the ledger.
@@ -426,9 +437,11 @@ func (s *Syncer) SyncFailoverDeletions(
 	for _, f := range drop {
 		s.log.Warn("the source has deleted a topic, and topics.delete_after is set: its copy is deleted", "topic", f.Topic, "by", o.By)
 	}
-	// A regular sync may have just begun to delete a copy. The switch must wait until that deletion is finished, or it would miss a new
-	// topic with the same name. Dropping means that the copy is to be deleted, and Ending that its ledger entries are being removed. Error
-	// is set if the deletion has failed.
+	// The periodic sync of the topics may have just begun to delete a copy. Wait for such deletions too. Until one is finished, a new
+	// source topic with the same name can't be mirrored, so the switch would miss that topic.
+	//
+	// A deletion is under way if it has not failed, and is at the step Dropping (deleting the copy) or Ending (removing its ledger
+	// entries).
 	for _, f := range deletenote.All(s.local.View) {
 		underWay := (f.Step == deletenote.Dropping || f.Step == deletenote.Ending) && f.Error == ""
 		if underWay && f.Mirror == s.o.Name && match(f.Topic) {

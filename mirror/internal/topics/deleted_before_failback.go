@@ -21,17 +21,18 @@ import (
 // This file handles topics that clients delete on the new source before that takeover. This cluster's ledger has no entries for such a
 // topic. But the source's ledger has a note about the deletion, whose SourceID is the original's topic id.
 
-// deletedOriginals returns the topics that clients have deleted on the source after a switch moved the clients there. Their originals, from
-// before the switch, may still exist on this cluster. The result consists of deletion notes from the source's ledger, theirs.
+// deletedOriginals is used after a switch has moved the clients from this cluster to the other cluster, which is now the source. It returns
+// the ledger entries about the topics that the clients have deleted there since. Such a topic may still exist on this cluster, where it is
+// called the original. The parameter theirs is the other cluster's ledger.
 func (s *Syncer) deletedOriginals(theirs *ledger.View) []*deletenote.Deletion {
 	ignored := func(f *deletenote.Deletion) bool {
 		switch {
 		case !f.Switched || !f.BlocksMirroring(theirs) || !theirs.ClientLocation(f.Mirror).OnThisCluster:
-			// The deletion is ignored, because clients may still need the topic on this cluster. A deletion applies only if all of the
+			// Clients may still need the topic on this cluster, so f is ignored. The topic is obsolete on this cluster only if all of the
 			// following are true:
-			//   - The clients deleted the topic after a switch to the source.
+			//   - The clients deleted the topic after a switch had moved them to the other cluster.
 			//   - No failback of the topic has been requested since.
-			//   - The clients are still on the source.
+			//   - The clients are still on the other cluster.
 			return true
 		case f.SourceID.IsZero():
 			// Without a topic id, the deleted topic's counterpart on this cluster can't be distinguished from another topic with the same
@@ -43,9 +44,11 @@ func (s *Syncer) deletedOriginals(theirs *ledger.View) []*deletenote.Deletion {
 	return slices.DeleteFunc(deletenote.All(theirs), ignored)
 }
 
-// originalsDue reports, by topic id, whether topics.delete_after has passed for each topic that [Syncer.deletedOriginals] returns. A change
-// in the result calls for a sync. The source's topic list can't reveal that change, because this mirror has no ledger entries for these
-// topics.
+// originalsDue returns the ids of this cluster's topics that clients have deleted on the other cluster, after a switch moved them there.
+// Each id maps to whether topics.delete_after has passed since the deletion.
+//
+// When the result changes, the topics must be synced again. Other deletions are noticed because a mirrored topic disappears from the
+// source's metadata, but these topics are not mirrored yet.
 func (s *Syncer) originalsDue() map[ledger.ID]bool {
 	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil || !theirs.Fresh() {
@@ -58,8 +61,9 @@ func (s *Syncer) originalsDue() map[ledger.ID]bool {
 	return due
 }
 
-// shouldDeleteOriginal reports whether a topic that was deleted on the new source is to be deleted on this cluster too. That requires a
-// front's ledger note that a client requested the deletion. Without such a note, the source may simply have lost the topic.
+// shouldDeleteOriginal reports whether to delete a topic on this cluster that has been deleted on the other cluster, after a switch moved
+// the clients there. The result is true only if a front has stored in the ledger that a client requested the deletion. Otherwise the other
+// cluster may simply have lost the topic.
 func (s *Syncer) shouldDeleteOriginal(theirs *ledger.View, f *deletenote.Deletion) bool {
 	if s.o.DeleteAfter <= 0 {
 		return false // Without topics.delete_after, this cluster keeps the topic.
@@ -68,26 +72,31 @@ func (s *Syncer) shouldDeleteOriginal(theirs *ledger.View, f *deletenote.Deletio
 	return !deletenote.TopicDeletedAt(theirs, f.Topic, f.SourceID).IsZero() || !deletenote.TopicDeletedAt(theirs, f.Topic, f.LocalID).IsZero()
 }
 
-// isDeletedOriginal reports whether have, a topic on this cluster, is one that clients have deleted on the source since a switch, and has
-// no ledger entries yet. If the source has a topic with that name, it is a new topic. The new topic must not be mirrored into have. Nor
-// must have be reported as an unrelated topic with a conflicting name.
+// isDeletedOriginal reports whether the given topic on this cluster is left over from before a switch. That is the case if the clients have
+// since deleted the topic on the other cluster, and this cluster's ledger has no entries for it yet.
+//
+// If the other cluster has a topic with that name now, it is a new topic. The new topic must not be mirrored into the leftover one, and the
+// two must not be reported as a name conflict.
 func (s *Syncer) isDeletedOriginal(have *kadm.TopicDetail) bool {
 	theirs, _ := s.sourceLedger.Followed()
 	return theirs != nil && !s.local.View.HasTopic(have.Topic) &&
 		slices.ContainsFunc(s.deletedOriginals(theirs), func(f *deletenote.Deletion) bool { return f.SourceID == ledger.ID(have.ID) })
 }
 
-// blocksNewTopic is for a topic that clients have deleted on the source since a switch, and that still exists on this cluster. It reports
-// whether that topic keeps a new source topic with the same name from being mirrored. The result is false during a switch, which is about
-// to resolve the conflict.
+// blocksNewTopic reports whether an old topic on this cluster prevents the mirroring of a new source topic with the same name. The caller
+// passes a topic that clients have deleted on the source since a switch, but that still exists on this cluster. The result is false during
+// a switch, which is about to resolve the conflict.
 func (s *Syncer) blocksNewTopic(topic string, r deletionScan) bool {
 	_, again := r.found[topic]
 	return again && !r.fenced && !s.local.View.ClientLocation(s.o.Name).Moving
 }
 
-// keepOriginals handles the topics that clients have deleted on the source since a switch, and that still exist on this cluster
-// (originals). It writes ledger entries for each original that is to be kept, or that blocks a new topic with the same name. The original
-// is then handled like any copy of a deleted topic, and the operator is warned.
+// keepOriginals is used after a switch has moved the clients from this cluster to the other cluster. If the clients delete a topic there,
+// the topic's original remains on this cluster. keepOriginals writes ledger entries for such an original in two cases:
+//   - The original is to be kept.
+//   - The clients have created a new topic with the same name, which can't be mirrored while the original exists.
+//
+// With these entries, Lockstep treats the original as a mirrored topic that the source has deleted, and warns the operator.
 func (s *Syncer) keepOriginals(ctx context.Context, r deletionScan) {
 	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil || s.Deleted() || !theirs.Fresh() {
@@ -96,13 +105,14 @@ func (s *Syncer) keepOriginals(ctx context.Context, r deletionScan) {
 	for _, f := range s.deletedOriginals(theirs) {
 		l := ledgerStateOf(s.local.View, f.Topic)
 		unregistered := l.stage == None || l.stage == Ended // This cluster's ledger has no partition entries under this name.
-		// The mirror has begun to write the original's ledger entries, but some partitions may still lack theirs.
+		// takenOver is true if the mirror has begun to write ledger entries for this cluster's topic. Some partitions may still have no
+		// entry.
 		takenOver := l.stage == Mirroring && l.Here == f.SourceID
 		if !unregistered && !takenOver {
 			continue // The ledger has another topic under this name, or the original has since failed over or is being deleted.
 		}
 		if s.shouldDeleteOriginal(theirs, f) && !s.local.View.HasTopic(f.Topic) && !s.blocksNewTopic(f.Topic, r) {
-			continue // The original is to be deleted, and dropOriginals would skip a topic that has ledger entries.
+			continue // Write no ledger entries for this topic. dropOriginals is to delete it, and skips topics that have entries.
 		}
 
 		have, err := s.lookupDestination(ctx, f.Topic)
@@ -124,8 +134,9 @@ func (s *Syncer) keepOriginals(ctx context.Context, r deletionScan) {
 	}
 }
 
-// dropOriginals deletes the topics on this cluster that clients have deleted on the source since a switch, if topics.delete_after is set.
-// It returns the reason for each topic that could not be deleted.
+// dropOriginals is used after a switch has moved the clients from this cluster to the other cluster. If the clients delete a topic there,
+// the topic's original remains on this cluster. dropOriginals deletes these originals, if topics.delete_after is set. It returns the reason
+// for each topic that could not be deleted.
 func (s *Syncer) dropOriginals(ctx context.Context, r deletionScan) map[string]string {
 	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil || s.Deleted() || !theirs.Fresh() {
@@ -140,8 +151,8 @@ func (s *Syncer) dropOriginals(ctx context.Context, r deletionScan) map[string]s
 		case s.local.View.HasTopic(f.Topic):
 			continue // The topic now has ledger entries, so it is handled like any copy of a deleted topic.
 		case !s.shouldDeleteOriginal(theirs, f), s.blocksNewTopic(f.Topic, r):
-			// The topic is to be kept on this cluster, or it blocks a new topic with the same name. keepOriginals writes ledger entries for
-			// the topic, so that the operator is warned.
+			// Either the topic is to be kept on this cluster, or the source has a new topic with the same name, which can't be mirrored
+			// while this topic exists. In both cases the operator must be warned, so keepOriginals handles the topic instead.
 			continue
 		}
 
@@ -171,8 +182,9 @@ func (s *Syncer) dropOriginals(ctx context.Context, r deletionScan) map[string]s
 	return kept
 }
 
-// dropOriginal deletes a topic on this cluster that clients have deleted on the source since a switch. It does nothing if another instance
-// has written ledger entries for the topic. The topic is then handled like any copy, which an operator may choose to keep.
+// dropOriginal deletes a topic on this cluster that clients have deleted on the other cluster, after a switch moved them there. It does
+// nothing if another instance has written ledger entries for the topic in the meantime. A topic with ledger entries counts as a mirrored
+// topic that the source has deleted, and an operator may choose to keep it.
 func (s *Syncer) dropOriginal(ctx context.Context, now ledger.SyncedView, f *deletenote.Deletion) (deleted bool, _ error) {
 	if now.HasTopic(f.Topic) {
 		return false, nil

@@ -10,14 +10,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// When a topic is missing on the source, its copy may be the last one. The copy is kept unless topics.delete_after is set. If it is set,
-// what happens depends on the cause:
+// When a topic is missing on the source, its records may exist only in the copy. So the copy is kept unless topics.delete_after is set. If
+// that setting is present, what happens depends on the cause:
 //   - If a client deleted the topic through a front, the copy is deleted after topics.delete_after, or earlier at a switch.
 //   - If the source lost many topics at once, the copy is kept until an operator decides.
 //   - If the cause is unknown, the copy is deleted after topics.delete_after.
 //
-// The cause is stored in the ledger, because it can't be determined again later. The fronts' ledger notes about clients' deletions expire.
-// And the operator may delete some copies of the lost topics, so that the loss looks smaller.
+// The cause is stored in the ledger, because it can't be determined again later. The ledger entries which say that a client deleted a topic
+// expire. And once an operator has deleted some of the copies, the remaining ones may be too few to show that many topics were lost.
 
 // deletedByClient reports whether a client deleted the source's topic through a front. It checks the ledgers of both clusters.
 func (s *Syncer) deletedByClient(l topicLedgerState) bool {
@@ -35,8 +35,8 @@ func (s *Syncer) deletedByClient(l topicLedgerState) bool {
 	return time.Since(at) < s.o.Refresh+SyncTimeout
 }
 
-// AwaitClientNotes waits until this instance has read the deletions by clients that the fronts have stored so far, in both clusters'
-// ledgers. A short timeout is safe, because an unread entry can only delay the deletion of a copy.
+// AwaitClientNotes waits until this instance has read both clusters' ledgers up to now. The fronts store there which topics clients have
+// deleted. A short timeout is safe: if such an entry is missed, Lockstep only deletes the topic's copy later than it could.
 func (s *Syncer) AwaitClientNotes(ctx context.Context) {
 	now := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, 2*deletenote.ClientNoteLag)
@@ -47,15 +47,16 @@ func (s *Syncer) AwaitClientNotes(ctx context.Context) {
 	_, _ = s.local.View.Sync(ctx, now)
 }
 
-// deletionCause returns why a topic is missing on the source, or "" if the cause is unknown. It calls disaster only if the result depends
-// on it.
+// deletionCause returns why a topic is missing on the source, or "" if the cause is unknown. The callback disaster reports whether the
+// source has lost many topics at once. The callback can be slow, so it is called only when needed.
 func (s *Syncer) deletionCause(l topicLedgerState, disaster func() bool) deletenote.Cause {
 	hasNote := l.note.AppliesTo(l.Copy)
 	switch {
 	case s.deletedByClient(l):
 		return deletenote.ByClient
 	case hasNote && (l.note.Cause != "" || time.Since(l.note.At) > lossnote.Window):
-		// The deletion note already has a cause. Or the deletion is too old to be part of a mass loss that is noticed now.
+		// The ledger already has an entry about this deletion, and the entry stays as it is. Either it gives a cause, or the topic
+		// disappeared too long ago to be counted with the topics that are disappearing now.
 		return l.note.Cause
 	case !disaster():
 		return ""
@@ -65,13 +66,15 @@ func (s *Syncer) deletionCause(l topicLedgerState, disaster func() bool) deleten
 	return deletenote.Disaster
 }
 
-// confirmDisaster reports whether the source has lost many topics at once, other than through clients' deletions.
+// confirmDisaster reports whether many mirrored topics have disappeared from the source's metadata at the same time. Topics that a client
+// has deleted through a front don't count.
 func (s *Syncer) confirmDisaster(ctx context.Context, r deletionScan) bool {
 	if !s.lostManyTopics(r) {
 		return false
 	}
-	// A client may be deleting the topics through a front right now, so wait for the front's ledger notes. The wait is short, because the
-	// verdict can't report the loss in the meantime. A note that arrives later is taken into account at the next sync.
+	// A client may be deleting the topics through a front right now. The front would soon store that in the ledger, so wait for it. The
+	// wait is short, because it delays the verdict's report of a real loss. If the front's entry arrives later, the next sync of the topics
+	// takes it into account.
 	if !r.fenced {
 		backoff.Sleep(ctx, deletenote.ClientNoteLag/4)
 		s.AwaitClientNotes(ctx)
@@ -92,8 +95,8 @@ func (s *Syncer) lostManyTopics(r deletionScan) bool {
 		case ledger.IsDrillTopic(name), !s.o.Filter.Match(name):
 			continue // The mirror is not configured to copy this topic.
 		case !s.isSourceOf(l):
-			// The copy doesn't come from this source, so this source's topic list is irrelevant. It may belong to another mirror, for
-			// example.
+			// The copy doesn't come from this source, so this source's topic list is irrelevant. For example, the copy may belong to
+			// another mirror.
 			continue
 		}
 
@@ -112,7 +115,7 @@ func (s *Syncer) lostManyTopics(r deletionScan) bool {
 	return lossnote.IsDisaster(lost, all)
 }
 
-// dropExpiredClientNotes removes the fronts' expired notes about clients' deletions from the ledger.
+// dropExpiredClientNotes removes the expired ledger entries which say that a client deleted a topic, records or an ACL through a front.
 func (s *Syncer) dropExpiredClientNotes(ctx context.Context, r deletionScan) error {
 	return s.local.Writer.PutNotes(ctx, deletenote.ExpiredClientNotes(s.local.View, time.Now(), r.covers)...)
 }

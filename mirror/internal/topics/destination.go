@@ -146,14 +146,18 @@ func (lc *Local) topicsToReconcile(notes []*deletenote.Deletion, polled *Listing
 }
 
 // endedTopic is the state of a deleted topic whose ledger entries have been removed: the time of the deletion, and whether the topic may be
-// mirrored again. [Local] remembers this state, so that it notifies the mirrors only once for each change.
+// mirrored again. Whenever this state changes, the mirrors must update their topics. [Local] remembers the last state to detect such a
+// change.
 type endedTopic struct {
 	at     int64
 	barred bool
 }
 
-// wakeForEnded requests a sync from all mirrors when a deleted topic's ledger entries have been removed, so that the mirrors no longer
-// report the topic. It requests another sync when the topic may be mirrored again. notified is the result of the previous call.
+// wakeForEnded makes all mirrors update their topics after either of two events:
+//   - A deleted topic's ledger entries have been removed, so the mirrors must no longer report the topic.
+//   - A topic that clients deleted after a failover may be mirrored again, for example because an operator has requested a failback.
+//
+// The caller passes the previous call's result as notified, so that each event is handled once.
 func (lc *Local) wakeForEnded(notes []*deletenote.Deletion, notified map[string]endedTopic) map[string]endedTopic {
 	next := map[string]endedTopic{}
 	for _, f := range notes {
@@ -186,9 +190,10 @@ func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState
 			ownsNote := lc.Owned.Has(deletenote.LedgerPartition(l.Topic)) // This instance maintains the topic's deletion note.
 			f := Facts{Source: l.assumedSource(), Stage: l.stage}
 			var partitions int32
-			// Every instance fetches the metadata of a failed-over topic. Clients may have added partitions, and each instance must enter
-			// its share of them in the ledger. For any other topic, only the instance that maintains the deletion note fetches metadata. No
-			// metadata is needed once the copy is gone (Ending).
+			// The destination's metadata is needed in two cases:
+			//   - The topic has failed over. Clients may have added partitions, and every instance must write the ledger entries of those
+			//     that it is responsible for.
+			//   - This instance is responsible for handling the topic's deletion, and the copy is not yet known to be gone.
 			if l.stage == FailedOver || (ownsNote && l.stage != Ending) {
 				listings, err := fetched.Get(ctx, func() (brokerListings, error) {
 					return queryAllBrokers(ctx, lc.Client, sortedKeys(work)), nil
@@ -209,7 +214,9 @@ func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState
 			case next == Delete:
 				err = lc.deleteCopy(ctx, l)
 			case next == NoChange && ownsNote && l.note != nil:
-				err = lc.replaceNote(ctx, l, nil) // The operator has kept the topic, so its deletion note is removed.
+				// The source has deleted the topic, but an operator has kept the copy by failing it over. So the ledger entry about the
+				// deletion is removed.
+				err = lc.replaceNote(ctx, l, nil)
 			}
 			if err != nil {
 				return fmt.Errorf("topic %s: %w", l.Topic, err)
@@ -234,7 +241,9 @@ func (lc *Local) adoptPartitions(ctx context.Context, l topicLedgerState, partit
 			Log: *epoch.Adopt(nil, 0), TopicID: l.Here, SourceTopicID: l.Source, SourceCluster: l.Cluster, Path: []string{l.Cluster},
 		}
 		if c := view.Command(l.Topic, p); c != nil {
-			r.CommandSeq = c.Seq // The command is marked as done, because it was not meant for this new partition.
+			// The ledger has an older command, such as a failback, for this partition number. It was not meant for the new partition, so it
+			// is marked as done.
+			r.CommandSeq = c.Seq
 		}
 		added = append(added, r)
 	}
@@ -247,7 +256,8 @@ func (lc *Local) adoptPartitions(ctx context.Context, l topicLedgerState, partit
 	lc.Logger.Info("partitions that were added to a failed-over topic take writes", "topic", l.Topic, "partitions", len(added))
 	for _, s := range lc.syncers {
 		if s.o.Name == l.Mirror {
-			s.RequestSync() // A failback now needs the same number of partitions on the source.
+			// The topic can now fail back only if the source has at least as many partitions. Make the mirror compare the counts again.
+			s.RequestSync()
 		}
 	}
 	return nil
@@ -323,9 +333,9 @@ func (lc *Local) removeLedgerEntries(ctx context.Context, l topicLedgerState) er
 	return lc.replaceNote(ctx, l, &f)
 }
 
-// belongsToDeletedCopy reports whether a partition's ledger entry belongs to the deleted copy that the note f describes, and so must be
-// removed. The check is needed because this instance's copy of the ledger may lag. It can show the note of an earlier topic together with
-// the entries of a later topic.
+// belongsToDeletedCopy reports whether a partition's ledger entry belongs to the deleted topic that f describes, and so must be removed.
+// The entry could instead belong to a newer topic with the same name. An instance that lags in reading the ledger can see the old topic's
+// deletion together with the newer topic's entries.
 func belongsToDeletedCopy(f *deletenote.Deletion, e *ledger.Partition) bool {
 	switch {
 	case e.Record != nil && !f.LocalID.IsZero() && e.Record.TopicID == f.LocalID:
@@ -347,7 +357,7 @@ func (lc *Local) dropLeftovers(ctx context.Context, f deletenote.Deletion) error
 	if err := lc.Writer.PutNotes(ctx, f.LeftoverTombstones(lc.View)...); err != nil {
 		return err
 	}
-	// Deleting the spool is best effort. Few topics have a spool, and a later topic ignores what an earlier topic left in the spool.
+	// Deleting the spool is best effort. Few topics have a spool, and a later topic with the same name ignores the spool's old records.
 	limit, cancel := context.WithTimeout(ctx, brokersTimeout)
 	defer cancel()
 	lc.Instance.DropSpool(limit, f.Topic)

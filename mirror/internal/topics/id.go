@@ -7,16 +7,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// chooseID decides which topic id clients see. It runs before the topic's first ledger entries are written, and again at every later sync.
-// began is true once copying has begun.
+// chooseID decides which topic id clients see for a mirrored topic. It runs before the topic's first ledger entries are written, and again
+// at every later sync of the topics. The parameter began is true once copying has begun.
 //
-// A new topic gets the source's id, so that clients that move to this cluster recognise the topic. This cluster's brokers may have
-// auto-created an empty topic for a consumer. Such a topic is treated as new too, because its producers will move to this cluster.
+// A topic that is new on this cluster gets the source's id, so that clients that move here recognise the topic. An empty topic that this
+// cluster's brokers have auto-created for a consumer counts as new, because its producers will move to this cluster.
 //
 // A topic that already exists on this cluster keeps the id that its clients know, because franz-go treats a different id as a different
-// topic. In two cases, such a topic gets the source's id too, at a time when none of its partitions is writable:
-//   - The parameter all is true (topics.source_ids: all).
-//   - A switch has moved the clients to the source, where they may have seen a newer topic with the same name.
+// topic. There are two exceptions, in which an existing topic gets the source's id while none of its partitions is writable:
+//   - The parameter all is true, because of the setting `topics.source_ids: all`.
+//   - A switch has moved the clients from this cluster to the other one. The topic may have been created again there, and the clients would
+//     then know the new id.
 func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error {
 	view := s.local.View
 	name := t.Source.Topic
@@ -66,8 +67,9 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	return err
 }
 
-// knownToClients reports whether clients may know a topic by the destination's id, because the topic existed on the destination before it
-// was mirrored. taken has the partitions that contained records at that time.
+// knownToClients reports whether clients may already know a topic by its id on the destination. That is possible if the topic existed on
+// the destination before mirroring began. The parameter taken lists the partitions that contained records before mirroring, and is nil if
+// the topic didn't exist.
 func (s *Syncer) knownToClients(view *ledger.View, topic string, taken map[int32]bool) bool {
 	switch {
 	case taken == nil:

@@ -49,7 +49,7 @@ func (s *Syncer) registerPartitions(ctx context.Context, t *Topic, listed time.T
 	var first []*ledger.PartitionState
 	for _, p := range missing {
 		if !s.local.Owned.Has(ledger.PartitionOf(name, p)) {
-			pending = true // this instance still writes the entries of its own partitions
+			pending = true // Another instance must write this partition's entry. Go on with the remaining partitions.
 			continue
 		}
 		first = append(first, s.initialState(partkey.Of(name, p), t))
@@ -65,9 +65,11 @@ func (s *Syncer) registerPartitions(ctx context.Context, t *Topic, listed time.T
 	return nil
 }
 
-// dropStaleEntries removes the ledger entries that this instance wrote for an earlier topic with the same name, if that topic was never
-// copied. Another instance may have begun to copy the newer topic without seeing those entries. If the entries stayed, their partitions
-// would never be mirrored.
+// dropStaleEntries handles a source topic that was deleted and created again before copying began. This instance may have written ledger
+// entries for its partitions of the old topic. Another instance may then have begun to copy the new topic without seeing those entries.
+//
+// dropStaleEntries removes the old entries. A partition is entered in the ledger only if it has no entry, so these partitions would
+// otherwise never be mirrored from the new topic.
 func (s *Syncer) dropStaleEntries(ctx context.Context, t *Topic) error {
 	id := ledger.ID(t.Source.ID)
 	begun := false
@@ -88,9 +90,11 @@ func (s *Syncer) dropStaleEntries(ctx context.Context, t *Topic) error {
 	return nil
 }
 
-// clientsLeftSince reports whether the clients have left the source since the time listed, or are leaving a source that was declared lost.
-// A topic list from that time must then not be used to add partitions. The switch would not fail such a partition over, so the partition
-// might wait for a lost source for ever.
+// clientsLeftSince reports whether a switch has moved the clients away from the source after the given time. The result is also true while
+// the clients are leaving a source that was declared lost.
+//
+// If the result is true, the caller must not enter new partitions in the ledger from a topic list that was fetched at the given time. The
+// switch would not fail these partitions over, so they might wait for a lost source for ever.
 func (s *Syncer) clientsLeftSince(listed time.Time) bool {
 	c := s.local.View.ClientLocation(s.o.Name)
 	if c.Lost {
@@ -103,16 +107,16 @@ func (s *Syncer) clientsLeftSince(listed time.Time) bool {
 // initialState builds a partition's first ledger entry. Clients see no records until the mirror adds the first mirrored range of the log to
 // the entry.
 //
-// A new log gets a random lineage, which is the id of the log's history. A log that already contains records keeps the empty lineage,
-// because other clusters' ledgers already identify the log by it.
+// The entry includes the log's lineage, which is the id of the log's history. A new log gets a random lineage. A log that already contains
+// records has had the default lineage "" so far. It keeps that value, because other clusters' ledgers have already stored it for this log.
 func (s *Syncer) initialState(k partkey.Key, t *Topic) *ledger.PartitionState {
 	id := s.State().Cluster
 	lineage := epochstate.NewLineage()
 	if t.takenOver[k.Partition] {
 		lineage = ""
 	}
-	// A command that is left over from an earlier copy of the topic is marked as done. Otherwise the command would fail the new copy over
-	// at once.
+	// The ledger may still contain a command, such as a failover request, for an earlier copy of the topic. That command is marked as done,
+	// or it would fail the new copy over at once.
 	cmd := s.local.View.Command(k.Topic, k.Partition)
 	var seq int64
 	if cmd != nil && cmd.Desired != epoch.StateMirroring {
@@ -159,8 +163,9 @@ func DrillEnded(view *ledger.View, topic string) bool {
 	return ledger.IsDrillTopic(topic) && view.RunningDrill(topic) == nil
 }
 
-// cleanerPaused reports whether compaction of the topic is paused while a partition's records are rewritten. The partition's ledger entry
-// keeps the topic's former configs during that time, and a sync must not set them again.
+// cleanerPaused reports whether Lockstep has turned a topic's compaction off while it writes some of a partition's records again. The
+// original compaction configs are saved in that partition's ledger entry. Copying the source's configs must not turn compaction back on
+// during that time.
 func cleanerPaused(view *ledger.View, topic string) (paused bool) {
 	view.EachOf(topic, func(e *ledger.Partition) {
 		if e.Record != nil && e.Record.Cleaner != nil {

@@ -10,7 +10,8 @@ import (
 // [Next] decides what happens to a topic. This file gathers the input for Next, and four other files act on the result:
 //   - sync.go handles the topics that the source lists.
 //   - deleted.go handles the topics that the source has deleted.
-//   - deleted_before_failback.go handles the topics that were deleted on a new source before the failback could take them over.
+//   - deleted_before_failback.go handles the topics that clients delete right after a switch, before mirroring back to this cluster has
+//     begun.
 //   - destination.go handles everything that needs no source.
 
 // topicLedgerState is the ledger's information about one topic: a summary of its partitions' entries, its deletion note, and the lifecycle
@@ -41,7 +42,8 @@ func ledgerStateOf(view *ledger.View, topic string) topicLedgerState {
 	case l.Begun && !l.Follows:
 		l.stage = FailedOver // The topic has failed over, and belongs to this cluster's clients.
 	case l.Begun && l.Stopped:
-		l.stage = Suspended // The topic is STOPPED for a switch, and will be mirrored again.
+		// The topic has failed over for a switch, but the clients are on the source. So it is STOPPED only until it fails back.
+		l.stage = Suspended
 	case l.Begun:
 		l.stage = Mirroring // The topic is being mirrored.
 	case l.Records > 0:
@@ -111,8 +113,9 @@ func (lc *Local) BeingRemoved(topic string) bool {
 	return f != nil && f.Step == deletenote.Ending // The topic's copy has been deleted.
 }
 
-// IsEarlierTopic reports whether t, a sync's result, is out of date: t describes an earlier topic, and the ledger entry r a later topic
-// with the same name. Copying of the partition must then not begin with t's ids and configs.
+// IsEarlierTopic reports whether t is out of date, because the topic has been deleted and created again since t was read from the clusters.
+// r is the current ledger entry of one of the topic's partitions. If the result is true, copying of the partition must not begin with t's
+// ids and configs.
 func (lc *Local) IsEarlierTopic(t *Topic, r *ledger.PartitionState) bool {
 	if r == nil || r.Begun() {
 		return false

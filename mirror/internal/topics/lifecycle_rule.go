@@ -16,7 +16,7 @@ const (
 	Grown                             // the same topic, with partitions that are not in the ledger
 	Other                             // a different topic from the one in the ledger
 	Doubtful                          // a topic that may or may not be the same
-	MirroredFromLocal                 // a topic that the source mirrors from this cluster
+	MirroredFromLocal                 // the source's topic is itself a copy, made by a mirror in the opposite direction
 )
 
 // Stage is a topic's stage in its lifecycle according to the ledger, such as registered, mirrored, failed over or being deleted. It is one
@@ -111,7 +111,7 @@ func nextWithoutCopy(f Facts) Action {
 	case (f.Source == Absent || f.Source == Other) && f.Stage == Registered:
 		return MarkEnding // The source has deleted the topic before its copy began.
 	case f.Source == Absent, f.Source == Other && f.Stage == Retired:
-		return ClearNote // The source no longer has the topic that the note is about.
+		return ClearNote // The source no longer has the topic, so the ledger entry about the topic's deletion is obsolete.
 	case f.Stage == Retired:
 		return Skip
 	case f.Destination != Absent:

@@ -18,10 +18,12 @@ import (
 
 var errReplaced = errors.New("deleted and created again on the source")
 
-// freezeRecreated refuses to mirror a topic that the source has deleted and created again. sure is false if that is only suspected. The new
-// topic's additional partitions are not mirrored, because readers would see a mixture of two topics. Its configs are not copied, because
-// its retention could delete the old topic's remaining records. The old partitions stay in t, so that each one's failure is stored in the
-// ledger.
+// freezeRecreated refuses to mirror a topic that the source has deleted and created again. The parameter sure is false if that is only
+// suspected.
+//
+// The new topic's additional partitions are not mirrored, because readers would see a mixture of two topics. The new topic's configs are
+// not copied, because the new retention could delete the old topic's remaining records. t, the result for this topic, still lists the old
+// partitions, so that the mirror can mark each of them as FAILED in the ledger.
 func (s *Syncer) freezeRecreated(ctx context.Context, t *Topic, l topicLedgerState, have *kadm.TopicDetail, sure bool) (err error) {
 	t.limitToLedger(l)
 	if t.Dest == nil {
@@ -59,7 +61,9 @@ func (t *Topic) limitToLedger(l topicLedgerState) {
 // topic ids, so new partitions could also mean a recreated topic. This check must therefore pass before partitions are added to the copy.
 func (s *Syncer) sourceContinuesCopy(ctx context.Context, topic string) (bool, error) {
 	var active []*ledger.Partition
-	mirrored := map[int32]int64{} // The mirrored offsets are read before the source is queried, because they keep growing.
+	// Read how far each partition is mirrored before querying the source's end offsets. In the opposite order, mirroring could pass the
+	// queried end in between, and the source's log would look too short.
+	mirrored := map[int32]int64{}
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if Bound(e) {
 			active = append(active, e)

@@ -77,11 +77,13 @@ func (s *Syncer) Failed() (rows []Status) {
 		}
 		row.Passing = isTransient(t.Err)
 		if row.Reason == fault.Recreated && (deletenote.Of(s.local.View, name).CopyGone() || !s.local.View.HasTopic(name)) {
-			continue // The old copy has been deleted since that sync, so the error's advice no longer applies.
+			// The error says that the source has recreated the topic, and what to do with the old topic's copy. That copy has been deleted
+			// since, so the error is not reported.
+			continue
 		}
 		c := s.local.View.ClientLocation(s.o.Name)
-		// fault.Loop means that the topic was refused because the source mirrors it from this cluster. Unfenced means that the clients left
-		// this cluster in a failover, at c.Since.
+		// fault.Loop means that the source's topic is itself a copy, made by a mirror in the opposite direction. A failover may have ended
+		// that mirroring. c.Unfenced shows such a failover: the clients left this cluster at c.Since, without a planned switch.
 		loopAfterFailover := row.Reason == fault.Loop && c.Unfenced
 		if loopAfterFailover && (s.State().At.Before(c.Since) || !s.KnownLoop(name)) {
 			// The refusal may be out of date, so it is not reported. Either the sync is older than the failover, or the source's ledger
@@ -139,8 +141,8 @@ func (s *Syncer) Unselected(r *ledger.PartitionState) bool {
 	case ledger.IsDrillTopic(r.Topic):
 		return false // topics.include and topics.exclude never apply to a drill's topic.
 	}
-	// Mirroring is halted for a topic that is no longer selected, unless topics.exclude causes a failover of the topic (see
-	// [Syncer.FailOverExcluded]).
+	// By default, a topic that topics.exclude matches is failed over instead of halted (see [Syncer.FailOverExcluded]). Any other topic
+	// that is no longer selected is halted.
 	return !s.o.Filter.Match(r.Topic) && !s.o.Filter.FailsOver(r.Topic)
 }
 
@@ -162,7 +164,8 @@ func (s *Syncer) FailOverExcluded(ctx context.Context) error {
 	mine := s.local.Owned.Mine()
 	s.local.View.Each(func(e *ledger.Partition) {
 		ofThisMirror := e.Record != nil && e.Record.Mirror == s.o.Name
-		// Each instance fails over only the partitions that it mirrors itself, which are those in the ledger partitions that it owns.
+		// Each instance fails over only the partitions that it mirrors itself. Every mirrored partition is assigned to one partition of the
+		// ledger topic, and is mirrored by the instance that owns that ledger partition.
 		if ofThisMirror && mine[e.LedgerPartition] && s.o.Filter.FailsOver(e.Topic) {
 			excluded = append(excluded, e)
 		}
@@ -216,8 +219,9 @@ func (s *Syncer) Refusal(topic string) string {
 	return ""
 }
 
-// FailbackBlocker returns why an idle partition of a topic can't fail back, or "" if nothing prevents the failback. sure is true if only an
-// operator can remove the cause. The result relies only on a sync that began after the time since.
+// FailbackBlocker returns why a topic's partitions can't fail back yet, or "" if nothing prevents the failback. The result sure is true if
+// only an operator can remove the cause. FailbackBlocker relies only on a list of the source's topics that was fetched after the given
+// time, and requests a new list if necessary.
 func (s *Syncer) FailbackBlocker(topic string, since time.Time) (why string, sure bool) {
 	st := s.State()
 	t := st.Topics[topic]
@@ -279,8 +283,10 @@ func (s *Syncer) HasNameConflict(topic string) bool {
 	}
 	l := ledgerStateOf(s.local.View, t.Source.Topic)
 	is := ledger.ID(t.Source.ID)
-	// The source's topic is related to the destination's topic if its id is one of these: the id of the topic that was mirrored, the copy's
-	// own id, or the id that clients see for the copy. The last two occur if the source now mirrors the topic from this cluster.
+	// The two topics are related if one is a copy of the other. The source's topic then has one of these ids:
+	//   - l.Source, if the destination's topic was copied from it.
+	//   - l.Here, the id on the destination's brokers, if the topic is now mirrored in the opposite direction.
+	//   - In that same case, the id that the destination's proxy shows to clients in place of l.Here.
 	known := []ledger.ID{l.Source, l.Here, s.local.View.TopicIDs(l.Topic).Shown}
 	switch {
 	case l.stage != FailedOver:
@@ -298,7 +304,8 @@ func (s *Syncer) DeletedAfterFailover(topic string) bool {
 	return t != nil && Reason(t.Err) == "destination_topic_deleted" && t.missingSince.IsZero()
 }
 
-// Refuses reports whether the latest sync has refused a topic. A refusal because the source mirrors the topic from this cluster is ignored.
+// Refuses reports whether the Syncer's latest attempt to set a topic up for mirroring ended in an error. One error doesn't count: that the
+// topic is already mirrored in the opposite direction.
 func (s *Syncer) Refuses(topic string) bool {
 	err := s.Err(topic)
 	return err != nil && Reason(err) != fault.Loop
@@ -314,7 +321,8 @@ func (s *Syncer) KnownLoop(topic string) bool {
 	if theirs == nil {
 		return true
 	}
-	// The source's copy may have failed over since the sync. Clients would then write to it, so it would no longer be only a copy.
+	// When the error was found, the topic was mirrored in the opposite direction, from this cluster to the other one. The topic may have
+	// failed over there since. Clients would then write to it, so it would no longer be only a copy.
 	p := theirs.Partition(topic, 0)
 	stopped := p != nil && p.Record != nil && p.Record.State == epoch.StateStopped
 	return !stopped || s.frontUsesLocal(s.local.View, topic)

@@ -28,7 +28,8 @@ import (
 // length.
 const SyncTimeout = 2 * time.Minute
 
-// PendingPause is the delay before a sync retries a topic that is waiting for other instances' ledger entries.
+// PendingPause is the delay between attempts to set a new topic up for mirroring. A topic can be created only when all its partitions have
+// ledger entries, and other instances may still have to write some of them.
 const PendingPause = 500 * time.Millisecond
 
 // Pending reports whether any topic is waiting for ledger entries.
@@ -115,8 +116,9 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	}
 	_ = g.Wait()
 
-	// A topic can be missing from the list because the user may no longer describe it, or because a broker's metadata is stale. So a topic
-	// is treated as gone only if two snapshots in a row lack it. missingSince is the time of the first of those snapshots.
+	// A topic can be missing from a snapshot of the source's topics although it still exists. Lockstep may have lost the Describe
+	// permission, which checkUnlisted detects. Or a broker's metadata may be stale. So the loop below treats a topic as gone only if two
+	// snapshots in a row lack it. missingSince is the time of the first of those snapshots.
 	if err := s.checkUnlisted(ctx, old, next); err != nil {
 		return err
 	}
@@ -153,8 +155,9 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	return nil
 }
 
-// skipOtherWavesTopics removes from found the new topics that another wave has just created on the source. The topic filter will omit them
-// too, but only a moment later. If this mirror entered such a topic in the ledger, the other wave's switch would not include the topic.
+// skipOtherWavesTopics removes from found the new source topics that clients of another wave have just created. Each wave runs as a mirror
+// of its own, and such a topic belongs to the wave of its creator. This mirror's topic filter omits the topic too, but is updated a moment
+// later. If this mirror entered the topic in the ledger in the meantime, the other wave's switch would not include the topic.
 func (s *Syncer) skipOtherWavesTopics(found map[string]kadm.TopicDetail) {
 	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil {
@@ -165,8 +168,9 @@ func (s *Syncer) skipOtherWavesTopics(found map[string]kadm.TopicDetail) {
 	})
 }
 
-// checkUnlisted requests metadata, by name, for the topics that the source no longer lists. If the user may not describe a topic, the topic
-// gets an authorization error, and its partitions are still mirrored.
+// checkUnlisted requests metadata, by name, for the topics that the source no longer lists. That reveals the topics that are unlisted only
+// because Lockstep has lost the Describe permission. Such a topic is not treated as deleted. Its authorization error is reported, and the
+// mirror goes on trying to copy its partitions.
 func (s *Syncer) checkUnlisted(ctx context.Context, old, next map[string]*Topic) error {
 	var names []string
 	for name := range old {
@@ -208,8 +212,8 @@ func (s *Syncer) syncTopic(
 	name := t.Source.Topic
 	switch {
 	case s.local.View.Lost(name):
-		// The topic's ledger entries are lost, so the topic may have failed over. Applying the source's configs could then delete its
-		// records.
+		// The topic's ledger entries are lost, so it is unknown whether the topic has failed over. If it has, the source's retention or
+		// compaction configs could delete records that clients have written to this cluster.
 		t.Dest = nil
 		return refuse(ledgerLost, "topic %s is refused, because %w", name, &ledger.LostError{})
 	case t.Source.Err != nil:
@@ -301,9 +305,12 @@ func (s *Syncer) syncTopic(
 	return err
 }
 
-// factsOf gathers the input for [Next] about a topic from the source's topic list. listed is when that list was fetched. l is the topic's
-// state in the ledger. have is the destination's topic, or nil. The stage Retired means that clients deleted the topic on this cluster
-// after a failover, so that it must not be mirrored again.
+// factsOf compares a topic on the source and on the destination with the ledger. From the result, [Next] decides whether the topic is
+// mirrored. The parameters are:
+//   - t: the source's topic, as it was at the time listed.
+//   - l: the topic's state in the ledger. Its stage is Retired if clients deleted the copy after a failover, so that the topic must not be
+//     mirrored again.
+//   - have: the destination's topic, or nil.
 func (s *Syncer) factsOf(ctx context.Context, t *Topic, l topicLedgerState, have *kadm.TopicDetail, listed time.Time) (Facts, error) {
 	f := Facts{Source: s.compareSource(ctx, l, t.Source, listed), Destination: Absent, Stage: l.stage}
 	if have != nil {
@@ -316,7 +323,8 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l topicLedgerState, have
 	case listedBeforeNote && f.Source == Same && l.stage != Retired:
 		f.Source = Unknown // The list is older than the deletion note, so it doesn't prove that the topic still exists.
 	case l.stage == Retired && l.note.Mirror != s.o.Name && f.Source == Other:
-		// The deleted topic belonged to another mirror and had a different id, so the source's topic may be mirrored.
+		// Clients have deleted a topic with this name on this cluster after a failover, which normally forbids mirroring it again. But that
+		// topic belonged to another mirror, and this source's topic has a different id. So mirroring is allowed.
 		f.Stage = Ended
 	case noCopy && l.stage != Retired && s.WouldLoop(ctx, l.Topic, listed):
 		f.Source = MirroredFromLocal // The source's topic is a copy of a topic that this cluster had, so it must not be mirrored back.
@@ -354,7 +362,8 @@ func (s *Syncer) describeStopped(ctx context.Context, t *Topic, l topicLedgerSta
 	return err
 }
 
-// clearDeletionNote removes a topic's deletion note from the ledger, once every partition belongs to a copy of the source's current topic.
+// clearDeletionNote removes the ledger entry which says that a topic was deleted, once a topic with that name is mirrored again. It does
+// nothing until copying has begun for every partition.
 func (s *Syncer) clearDeletionNote(ctx context.Context, l topicLedgerState) error {
 	readable := l.note != nil && l.note.Err() == nil
 	switch {
@@ -410,7 +419,8 @@ func (s *Syncer) reportError(name string, old, now *Topic) {
 	switch {
 	case now.Err != nil && before != nil && before.Error() == now.Err.Error():
 	case reason == fault.Loop:
-		// A loop is logged only at debug level. With two sites, it is reported for every topic that is mirrored in the other direction.
+		// fault.Loop means that the topic is already mirrored in the opposite direction. With two sites, that is normal and can apply to
+		// every topic, so it is logged only at debug level.
 		s.log.Debug("topic is not mirrored in this direction", "topic", name, "why", now.Err)
 	case IsExpectedRefusal(now.Err):
 		s.log.Info("topic is not mirrored", "topic", name, "why", now.Err)

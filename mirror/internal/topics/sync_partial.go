@@ -18,8 +18,9 @@ import (
 // During a failback, mirroring begins for one topic after another. If each topic caused a sync of all topics, the number of requests would
 // grow with the square of the number of topics. This file lets a sync skip the topics that need no work.
 
-// unchanged reports whether another sync would leave a topic as it is, given the same snapshot of the source and the same owned ledger
-// partitions. unchanged sends no request.
+// unchanged reports whether a topic can be skipped, because setting it up on the destination again would give the same result as last time.
+// It assumes that the source's topics are the same as last time, and that this instance is responsible for the same partitions. unchanged
+// sends no request.
 func (s *Syncer) unchanged(t *Topic) bool {
 	if !errors.Is(t.Err, ErrPending) {
 		return t.Err == nil

@@ -34,8 +34,8 @@ type Options struct {
 	RetryMin    time.Duration // the first pause after a sync that has failed
 	DeleteAfter time.Duration // how long the copy of a deleted topic is kept; 0 means for ever
 	Begin       *BeginAt      // nil means that copies begin at the source's log start
-	// IsSiblingWave reports whether another mirror name in the ledger belongs to a wave of the same mirror. A topic may move between such
-	// waves.
+	// IsSiblingWave reports whether the given name is another wave of this mirror. The ledger stores each wave under a mirror name of its
+	// own. A topic may move from one wave to another, but not to an unrelated mirror.
 	IsSiblingWave func(mirror string) bool
 }
 
@@ -48,8 +48,8 @@ type Host interface {
 	SyncStarted(l *Snapshot)
 	// Synced is called when a sync has ended, unless the sync had nothing to do. After an error, the next sync follows within retry.
 	Synced(err error, retry time.Duration)
-	// Failed reports whether a sync has refused a topic, and for which reason. It is also called, with failed set to false, when the topic
-	// is no longer refused.
+	// Failed notifies the mirror that a topic can't be mirrored, and gives the reason. It is also called, with failed set to false, when
+	// that problem has ended.
 	Failed(topic, reason string, failed bool)
 	// Warn replaces the warnings about configs, by topic.
 	Warn(map[string][]string)
@@ -83,17 +83,20 @@ type Snapshot struct {
 	Configs   map[string]topicrules.Configs
 }
 
-// SnapshotTTL is how long a snapshot is reused to retry topics that are waiting for ledger entries or for their configs.
+// SnapshotTTL is how long a fetched list of the source's topics and configs may be reused. The Syncer reuses the list when it tries again
+// to set up topics that are waiting for ledger entries or for their configs.
 const SnapshotTTL = 15 * time.Second
 
 // State is the published result of a mirror's latest topic sync: each selected topic, with its copy on the destination or its error. The
 // mirror reads the State to decide which partitions to copy. A State is never modified after it is published.
 type State struct {
-	Cluster   string            // the source's cluster id; empty before the source's first response
-	Topics    map[string]*Topic // the selected topics of the newest successful sync
-	At        time.Time         // when that sync began
-	Err       error             // the error of the latest sync as a whole
-	Unproxied map[string]bool   // the source's topics that are copies, if read without their Lockstep
+	Cluster string            // the source's cluster id; empty before the source's first response
+	Topics  map[string]*Topic // the selected topics of the newest successful sync
+	At      time.Time         // when that sync began
+	Err     error             // the error of the latest sync as a whole
+	// Unproxied has the source's topics that are themselves copies made by Lockstep. It is empty unless this mirror reads directly from the
+	// source's brokers.
+	Unproxied map[string]bool
 
 	skipped           map[string]string
 	originals         map[ledger.ID]bool      // the result of originalsDue at that sync
@@ -110,11 +113,11 @@ type Topic struct {
 	Dest    *Copy              // nil if the destination's topic is not ready
 	Err     error
 
-	// stopped is true if the topic was STOPPED at the sync. If the ledger later shows that copying has not begun, it describes a newer
-	// topic with this name.
+	// stopped is true if the topic was STOPPED when this result was made. A STOPPED topic has already been copied. So if a later ledger
+	// entry says that copying has not begun, that entry belongs to a newer topic with this name.
 	stopped       bool
 	failbackErr   error          // why a STOPPED topic can't fail back
-	missingSince  time.Time      // when a snapshot first lacked the topic; zero while the source lists it
+	missingSince  time.Time      // when the source's topic list first lacked the topic; zero while the topic is listed
 	takenOver     map[int32]bool // partitions that contained records before they had a ledger entry
 	configSync    configSync
 	warnings      []string // warnings about configs that differ from the source's
@@ -193,8 +196,8 @@ func (s *Syncer) Deleted() bool {
 // RequestSync requests a sync with a new snapshot of the source, and doesn't wait for it.
 func (s *Syncer) RequestSync() { s.resync.Wake() }
 
-// OwnershipGained notifies the Syncer that this instance may own more ledger partitions. Pending topics are then retried without a new
-// snapshot.
+// OwnershipGained notifies the Syncer that this instance may have become responsible for more partitions. The Syncer then retries the
+// topics that are waiting for their partitions' ledger entries, and reuses its last list of the source's topics for that.
 func (s *Syncer) OwnershipGained() { s.retryPending.Wake() }
 
 // PartitionRegistered notifies the Syncer that another instance has written a ledger entry for a new topic. If the last sync left that
@@ -205,9 +208,11 @@ func (s *Syncer) PartitionRegistered(topic string) {
 	}
 }
 
-// SyncNow runs a sync with a new snapshot of the source, and waits until the sync has ended. It returns the error of the sync as a whole,
-// while [Syncer.Err] returns the errors of single topics. A new topic stays pending until every instance has synced, because each instance
-// writes the ledger entries of its own partitions.
+// SyncNow fetches the source's topics, updates the destination's topics to match, and waits until that has ended. It returns the error of
+// the update as a whole, while [Syncer.Err] returns the errors of single topics.
+//
+// A new topic may not be ready when SyncNow returns. Each instance must first run such an update too, to write the ledger entries of its
+// own partitions.
 func (s *Syncer) SyncNow(ctx context.Context) error { return s.rounds.WakeAndWait(ctx, s.resync) }
 
 // FirstSyncDone returns a channel that is closed when the first sync ends. It returns nil if the first sync has already ended.
@@ -234,8 +239,8 @@ func (s *Syncer) takeSnapshot(ctx context.Context) snapshotResult {
 	return snapshotResult{l, requestedAt, err}
 }
 
-// PrefetchSnapshot takes the snapshot for the first sync. It must be called exactly once, and may be called before the ledger has been
-// read.
+// PrefetchSnapshot fetches the source's topics and their configs, for the first pass of [Syncer.Run]. It must be called exactly once, and
+// may be called before the ledger has been read.
 func (s *Syncer) PrefetchSnapshot(ctx context.Context) { s.firstSnapshot <- s.takeSnapshot(ctx) }
 
 // Run syncs repeatedly until ctx ends. Before Run is called, the ledger must have been read, and the destination's cluster id must be
@@ -293,8 +298,8 @@ func (s *Syncer) Run(ctx context.Context) {
 	}
 }
 
-// awaitNextSync waits until the next sync is due, and reports whether that sync may reuse a recent snapshot. l is the last snapshot, and
-// may be nil.
+// awaitNextSync waits until the destination's topics must be updated again. It reports whether that update may reuse l, the last fetched
+// list of the source's topics and configs. l may be nil.
 func (s *Syncer) awaitNextSync(ctx context.Context, l *Snapshot, tick, again <-chan time.Time) (reuseSnapshot bool) {
 	for {
 		select {

@@ -23,18 +23,18 @@ import (
 
 // This file handles a topic that exists on the destination before the ledger has any entry for it.
 
-// needsFailback is the reason for refusing a topic that may have diverged records. Mirroring would hide them, so it waits for an operator's
-// failback.
+// needsFailback is the reason code for not mirroring into a topic that may have diverged records. Mirroring would hide those records, so
+// Lockstep waits until an operator requests a failback.
 const needsFailback = "needs_failback"
 
-// takeOver decides whether the mirror may write into a topic that already exists on the destination. Each partition must meet one of these
-// conditions:
+// takeOver decides whether the mirror may write into a topic that already exists on this cluster, the destination. Each partition must meet
+// one of these conditions:
 //   - The partition is empty.
-//   - The source's ledger shows that the source mirrored the partition until a failover, so this is a failback.
+//   - This is a failback: the other cluster's ledger shows that the partition was mirrored from this cluster until a failover.
 //   - An operator has requested a failback with --discard-local.
 //
-// Any other topic is left unchanged, and its clients notice nothing. Even an empty topic is refused if the source mirrors it from this
-// cluster, or if the source's ledger can't rule that out. The source's ledger is read as of the time since or later.
+// Any other topic is left unchanged, and its clients notice nothing. Even an empty topic is refused if it is still mirrored in the opposite
+// direction, or if the other cluster's ledger can't rule that out. takeOver reads that ledger at least up to the given time.
 func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) error {
 	name := t.Source.Topic
 	self := s.local.Instance.ClusterID()
@@ -46,7 +46,8 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	// topic may be a copy whose entries this instance has not read yet. So read the rest of the ledger first.
 	if view := s.local.View; ledger.TopicIDNote.Find(view, name) != nil && !view.HasTopic(name) {
 		if _, err := s.currentLedger(ctx, time.Now()); err != nil {
-			// If the topic is refused, takeOverUnlessBegun checks whether the partitions' entries have appeared.
+			// The ledger could not be read to its end in time. The caller ignores this error if the partitions' entries show by now that
+			// copying has begun.
 			return err
 		}
 	}
@@ -81,9 +82,12 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	return s.checkLocalRecords(ctx, now, t, have, dropped, sourceStates)
 }
 
-// checkLocalRecords is the part of takeOver that checks whether the destination's topic has records that mirroring would wrongly hide. It
-// needs an up-to-date ledger, because it draws conclusions from missing entries, such as that the mirror has no front. dropped has the
-// partitions with --discard-local. sourceStates has the other partitions' states in the source's ledger.
+// checkLocalRecords is the part of takeOver that protects the records in the destination's existing topic. It returns an error if mirroring
+// would hide records without an operator's consent, or if clients still use the topic.
+//
+// The ledger must be up to date, because missing entries matter: for example, no entry about a front means that the mirror has none. The
+// parameter dropped lists the partitions whose records the operator has given up with --discard-local. sourceStates has the other
+// partitions' states in the source's ledger.
 func (s *Syncer) checkLocalRecords(
 	ctx context.Context,
 	now ledger.SyncedView,
@@ -95,7 +99,8 @@ func (s *Syncer) checkLocalRecords(
 	name := t.Source.Topic
 	self := s.local.Instance.ClusterID()
 	if len(sourceStates) > 0 && s.isDeletedOriginal(have) {
-		// Clients have deleted this topic on the source, which this instance has only just read from the source's ledger.
+		// This instance has only just learnt from the source's ledger that clients have deleted the topic there. The source's current topic
+		// is a new one, and must wait until the old topic on this cluster has been dealt with.
 		return ErrPending
 	}
 	if len(sourceStates) > 0 && s.frontUsesLocal(now.View(), name) {
@@ -113,13 +118,13 @@ func (s *Syncer) checkLocalRecords(
 	t.takenOver = map[int32]bool{}
 	us := epoch.Identity{Cluster: self, TopicID: epochstate.IDText(ledger.ID(have.ID))}
 	for p := range full {
-		// Normally the source's ledger shows up to which leader epoch and offset the source mirrored this partition. That position is
-		// missing if the source's copy was still empty at the failover. The partition is then accepted anyway, because the source's copy
-		// was made from it.
+		// In a failback, the other cluster has earlier copied this partition from this cluster. Its ledger normally shows up to which
+		// leader epoch and offset. That position is missing if the copy was still empty at the failover. leftEmpty recognises this case, so
+		// that the failback is accepted anyway.
 		leftEmpty := sourceStates[p].From == self && t.Source.ID == have.ID && now.ClientLocation(s.o.Name).Unfenced
 		if !dropped[p] && !leftEmpty && epoch.ValidPair(sourceStates[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
-			// The source's ledger doesn't show that the source ever mirrored these records. So mirroring into the partition would drop them
-			// all.
+			// This is not a failback: the other cluster's ledger doesn't show that these records were ever copied there. Mirroring into the
+			// partition would drop them all.
 			return refuse("foreign_topic",
 				"topic %s exists on the destination with %d offsets of another origin and is left alone: "+
 					"rename or delete it there, exclude it from the mirror, or drop its records with %s",
@@ -158,8 +163,10 @@ func (s *Syncer) mayTruncate(now ledger.SyncedView, topic string, p int32) bool 
 	return role.MayTruncate()
 }
 
-// frontUsesLocal reports whether a front passes the topic's clients to this cluster. Those clients still write to this cluster after an
-// operator has failed over a single topic on the other cluster. Such a failover must therefore not trigger a failback.
+// frontUsesLocal reports whether a front passes the topic's clients to this cluster.
+//
+// When a topic has failed over to the other cluster, Lockstep may begin to mirror it back without an operator. But a failover of a single
+// topic doesn't move a front's clients. They still write to this cluster, so the topic must not fail back then.
 func (s *Syncer) frontUsesLocal(view *ledger.View, topic string) bool {
 	now := time.Now()
 	ours := view.HasFront(s.o.Name, now)
@@ -170,14 +177,15 @@ func (s *Syncer) frontUsesLocal(view *ledger.View, topic string) bool {
 	if theirs == nil {
 		return false
 	}
-	// theirs is the source's own ledger. If that ledger says that the clients are on its own cluster, they are on the source.
+	// A front may also belong to a mirror in the opposite direction, which copies from this cluster to the other cluster. The other
+	// cluster's ledger, theirs, shows which cluster that front's clients use.
 	parts := []*ledger.Partition{theirs.Partition(topic, 0)}
 	if parts[0] == nil {
-		// The source's ledger has no entry for the topic, perhaps because the source's copy was just deleted. So the other topics' entries
-		// are used to find the mirror that copies from this cluster.
+		// The other cluster's ledger has no entry for the topic, perhaps because the topic was just deleted there. Such an entry would name
+		// the mirror whose front must be checked. So the mirrors of all other topics are checked instead.
 		parts = theirs.All()
-		// The Lockstep that mirrors in the opposite direction may have no front of its own. Only the source's ledger then shows which
-		// cluster the wave's clients use.
+		// If this mirror is a wave, moved is true if the wave's clients have moved to the other cluster. The other cluster's ledger must be
+		// read for that, because this cluster's Lockstep may run no front.
 		moved := theirs.HasFront(s.o.Name, now) && theirs.ClientLocation(s.o.Name).OnThisCluster
 		if (ours || moved) && s.o.IsSiblingWave != nil {
 			// This wave's fronts pass clients to the source, so the topics of the other waves are ignored.
@@ -191,8 +199,8 @@ func (s *Syncer) frontUsesLocal(view *ledger.View, topic string) bool {
 		if p.Record == nil || p.Record.SourceCluster != self {
 			return false // The source's partition is not a copy from this cluster.
 		}
-		// The mirror from this cluster to the source has a front, and the front's clients have not moved to the source. So they still write
-		// to this cluster.
+		// The partition's mirror copies from this cluster to the other cluster. If that mirror has a front whose clients have not moved
+		// yet, they still write to this cluster.
 		return !theirs.ClientLocation(p.Record.Mirror).OnThisCluster && theirs.HasFront(p.Record.Mirror, now)
 	})
 }
@@ -201,11 +209,11 @@ func loopError() error {
 	return refuse(fault.Loop, "the source mirrors it from here, directly or over other clusters: it is an ordinary topic here")
 }
 
-// WouldLoop reports whether the source's topic is a copy that the source's Lockstep mirrors from this cluster. Mirroring the topic back
-// would create a loop.
+// WouldLoop reports whether a topic is already mirrored in the opposite direction, from this cluster to the other cluster. Mirroring the
+// topic back would create a loop.
 //
-// The result is also true if that copy has failed over, but a front still passes the clients to this cluster. Those clients may have
-// deleted the topic on this cluster, and mirroring would bring it back.
+// The result stays true after the topic has failed over to the other cluster, as long as a front passes the clients to this cluster. Those
+// clients may have deleted the topic here, and mirroring would bring it back.
 func (s *Syncer) WouldLoop(ctx context.Context, topic string, since time.Time) bool {
 	_, proxied := s.sourceLedger.Followed()
 	if !proxied {
@@ -229,8 +237,9 @@ func IsExpectedRefusal(err error) bool {
 	return errors.As(err, &te) && (te.reason == fault.Loop || te.reason == "destination_topic_deleted")
 }
 
-// takeOverUnlessBegun calls takeOver, but ignores a refusal if mirroring has begun in the meantime. The records that takeOver found were
-// then written by the mirror itself. began is true in that case.
+// takeOverUnlessBegun calls takeOver, which checks whether the mirror may write into a topic that already exists on the destination. That
+// check can fail because the topic contains records. But if mirroring has begun in the meantime, the mirror itself has written those
+// records. takeOverUnlessBegun then ignores the error, and returns true.
 func (s *Syncer) takeOverUnlessBegun(ctx context.Context, t *Topic, have *kadm.TopicDetail, since time.Time) (began bool, err error) {
 	err = s.takeOver(ctx, t, have, since)
 	if err != nil && s.begun(t.Source.Topic) {

@@ -15,12 +15,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
-// With waves, clients use both clusters. A consumer may request a topic on one cluster before its producer creates the topic on the other.
-// The consumer's brokers then auto-create an empty topic with their defaults. That empty topic must not influence how the real topic is
-// mirrored.
+// With waves, some clients use one cluster and some the other. Suppose that a consumer on cluster A requests the metadata of a topic that
+// doesn't exist yet. A's brokers auto-create an empty topic with their default configs. Later, a producer creates the real topic on cluster
+// B. The empty topic on A must not influence how the real topic is mirrored.
 
-// isAutoCreated reports whether this cluster's brokers created a topic only because a consumer requested it. No front allows a write to
-// such a topic while the source has a topic with the same name.
+// isAutoCreated reports whether this cluster's brokers created a topic only because a consumer requested its metadata. Such a topic stays
+// empty while the source has a topic with the same name, because the fronts refuse writes to it.
 func (s *Syncer) isAutoCreated(view *ledger.View, topic string) bool {
 	return wavenote.UnwrittenNote.Find(view, topic) != nil && !view.HasTopic(topic) && !view.ClientLocation(s.o.Name).OnThisCluster
 }
@@ -36,8 +36,9 @@ func neverWritten(ctx context.Context, cl *kgo.Client, t *kadm.TopicDetail) (boo
 	return true, nil
 }
 
-// refuseAutoCreated refuses to mirror a topic that the source's brokers created only because a consumer requested it. The topic's producers
-// may be on this cluster, and could not write to a copy. refuseAutoCreated returns nil if the topic may be mirrored.
+// refuseAutoCreated refuses to mirror a topic that the source's brokers created only because a consumer requested its metadata. With waves,
+// the topic's producers may already have moved to this cluster. Mirroring would make the topic read-only here, so they could not write to
+// it. refuseAutoCreated returns nil if the topic may be mirrored.
 func (s *Syncer) refuseAutoCreated(ctx context.Context, t *Topic) error {
 	name := t.Source.Topic
 	theirs, _ := s.sourceLedger.Followed()
@@ -61,7 +62,8 @@ func (s *Syncer) refuseAutoCreated(ctx context.Context, t *Topic) error {
 		return refuse(fault.Loop, "a client has only named it there, and it will live where it is first written")
 	}
 	if wave := wavenote.Adopted(now.View())[name]; wave != "" && wave != s.o.Name {
-		// The topic belongs to another wave. This instance's topic filter will omit the topic too, once it has been updated.
+		// The topic has just been assigned to another wave. This mirror's topic filter has not been updated yet, and so still selects the
+		// topic.
 		return refuse(fault.Loop, "wave %s has just adopted it", wave)
 	}
 	return err

@@ -10,8 +10,9 @@ import (
 // The buffer holds the records that were fetched from the source and are not yet in the destination's log. Replay keeps none of the batches
 // in memory.
 //
-// Records that a front has acknowledged or shown must be recoverable from the standby alone, whichever instance mirrors the partition by
-// then (Z3). So the result extends as far as any earlier instance could still report records as safely copied.
+// With zero_loss, a record counts as copied once it is in the spool. A front may then acknowledge the record to its producer, and show it
+// to consumers. Such a record must never be lost, whichever instance wrote it to the spool (Z3). So Replay joins the entries of all earlier
+// instances.
 //
 // The spool's entries are not simply in order. An instance that has lost the partition can write its last entry after the next instance has
 // read the spool. The next instance then writes the same offsets again, in different pieces. An instance can also start a new buffer at the
@@ -20,23 +21,26 @@ type Replay struct {
 	Pool   *kconn.Pool
 	Budget *Budget
 	Start  Start // where the destination's log ends
-	// PreferLongest selects an earlier buffer if it extends further than a buffer that was started later. The later buffer is still
-	// selected if it has a newer leader epoch.
+	// PreferLongest decides which buffer [Replay.Result] returns. The spool can hold several buffers, because an instance may start a new
+	// one instead of continuing its predecessor's. Result normally returns the latest. If PreferLongest is set, it returns an earlier
+	// buffer that extends further, unless the latest has a newer leader epoch.
 	PreferLongest bool
 	NeedsRelease  bool // NeedsRelease makes ended transactions wait for [Buffer.Release].
 
-	// w is the buffer that is being built. longest is the best buffer from before an instance started a new buffer.
+	// w is the buffer that the latest spool entries belong to. An instance may have started w instead of continuing an earlier buffer.
+	// longest is then the buffer that Result would have returned until that point.
 	w, longest *Buffer
 	forks      []fork
 	forked     bool // an unclean leader election was found during this pass over the spool
 }
 
-// fork is a point at which the source's log diverged in an unclean leader election, as found while reading the spool. at is the spool
-// offset of the entry that revealed the election. Earlier entries are ignored if they extend beyond the source offset from, because the
-// source has lost those records.
+// fork is an unclean leader election on the source, as found while reading the spool. fork.at is the spool offset of the entry that
+// revealed the election. fork.from is the source offset at which that entry begins. Earlier entries that extend beyond this source offset
+// are ignored, because the source has lost those records.
 type fork struct{ at, from int64 }
 
-// Add processes the spool's next entry, which is at the spool offset at. It reports whether the entry is part of the buffer.
+// Add processes the spool's next entry, given with its offset in the spool. It reports whether the entry was used for the transaction
+// buffer that r is rebuilding.
 func (r *Replay) Add(e Entry, at int64) bool {
 	if !e.valid() || slices.ContainsFunc(r.forks, func(f fork) bool { return at < f.at && f.from < e.Next }) {
 		return false
@@ -68,8 +72,9 @@ func (r *Replay) Add(e Entry, at int64) bool {
 	return true
 }
 
-// Restart reports whether the caller must add all entries again, and resets the result if so. That is necessary when some entries have
-// turned out to contain records that the source lost in an unclean leader election.
+// Restart is called after a pass over the spool, and reports whether the caller must pass all the spool's entries to [Replay.Add] again.
+// That is necessary if some entries turned out to contain records that the source lost in an unclean leader election. Restart then discards
+// the buffer built so far, and the next pass ignores those entries.
 func (r *Replay) Restart() bool {
 	again := r.forked
 	if again {
@@ -80,15 +85,17 @@ func (r *Replay) Restart() bool {
 	return again
 }
 
-// Result returns the rebuilt buffer, or nil if no entry continues the destination's log.
+// Result returns the transaction buffer that was rebuilt from the spool. It returns nil if the spool has no records that follow on from the
+// end of the destination's log.
 func (r *Replay) Result() *Buffer {
 	l := r.longest
 	if !r.PreferLongest || l == nil {
 		return r.w
 	}
 	if l.end > r.w.end && l.epoch >= r.w.epoch {
-		// The earlier buffer extends further, and a front may have acknowledged those records. Only a newer leader epoch in the later
-		// buffer would show that the source has replaced the records.
+		// The spool holds two buffers: l was started first, and r.w later. l extends further, and a front may have acknowledged its
+		// additional records to producers. So l is used, unless a newer leader epoch in r.w shows that the source has replaced those
+		// records.
 		return l
 	}
 	return r.w
@@ -118,13 +125,14 @@ func (e Entry) epochBelow(offset int64) int32 {
 	return epoch
 }
 
-// extendsLog reports whether the entry has records beyond a log that ends at end with the leader epoch epoch, and agrees with that log. Two
-// logs with the same leader epoch at the same offset are equal up to that offset.
+// extendsLog reports whether the spool entry e continues a log, given that log's end offset and last leader epoch. The entry must have
+// records beyond the log's end, and must have the same leader epoch just below that end. Two logs with the same leader epoch at the same
+// offset are equal up to that offset.
 func (e Entry) extendsLog(end int64, epoch int32) bool {
 	return end < e.Next && e.epochBelow(end) == epoch
 }
 
-// extends reports whether the entry continues the buffer w beyond its end, without a gap. w may be nil.
+// extends reports whether the spool entry e adds records to the end of the transaction buffer w, without leaving a gap. w may be nil.
 func (e Entry) extends(w *Buffer) bool {
 	return w != nil && e.From <= w.end && e.extendsLog(w.end, w.epoch)
 }

@@ -8,11 +8,13 @@ import (
 // Entry is one record of the spool (R4). It holds the source's batches for the offsets [From, Next), which wait to be written to the
 // destination's log.
 type Entry struct {
-	Floor int64 `json:"floor"` // the end of the last record below From, as in [Start]
+	// Floor is the end of the last record below From. It is lower than From if markers or aborted records lie in between.
+	Floor int64 `json:"floor"`
 	From  int64 `json:"from"`
 	Next  int64 `json:"next"`
 	Epoch int32 `json:"epoch"` // the leader epoch at From-1, or -1
-	// Whole is an offset such that every transaction that begins below it has its marker below Next. It is -1 if no such offset is known.
+	// Whole says how far the spool holds only whole transactions: every transaction that begins below the offset Whole has its marker in
+	// this entry or an earlier one. It is -1 if that is not known.
 	Whole   int64  `json:"whole"`
 	Batches []byte `json:"-"`
 }
@@ -22,7 +24,7 @@ type Entry struct {
 type SpoolRef struct {
 	From, Next int64
 	At         int64 // the entry's offset in the spool
-	total      int64 // the total size of the buffer's entries, up to and including this entry
+	total      int64 // total is the running sum of the sizes in Buffer.spooled, up to and including this entry.
 	size       int
 }
 
@@ -32,7 +34,8 @@ type loadedEntry struct {
 	data []byte
 }
 
-// Overdue reports whether the buffer has a batch in memory that arrived before the given time, and that still waits for a transaction.
+// Overdue reports whether a batch has been waiting in memory since before the given time, because an open transaction of the source keeps
+// it from being copied.
 func (w *Buffer) Overdue(before time.Time) bool {
 	limit := w.Limit()
 	i := sort.Search(len(w.segments), func(i int) bool { return w.segments[i].next > limit })
@@ -89,8 +92,9 @@ func (w *Buffer) MarkSpooledAndFree(e Entry, at int64) {
 // Evict frees the memory of the batches that are also in the spool.
 func (w *Buffer) Evict() { w.free(w.SpooledEnd()) }
 
-// SpoolProgress returns two source offsets. The buffer has been written to the spool up to end. Every transaction that begins below stable
-// also has its marker in the spool. Unlike the result of [Buffer.SpooledEnd], both offsets remain after [Buffer.Trim].
+// SpoolProgress returns two source offsets. The first is the offset up to which the buffer has been written to the spool. The second is
+// like a last stable offset: every transaction that begins below it also has its marker in the spool. Unlike [Buffer.SpooledEnd],
+// SpoolProgress still counts the entries that [Buffer.Trim] has discarded.
 func (w *Buffer) SpoolProgress() (end, stable int64) {
 	if w.spoolProgress.end == w.end && !w.txns.anyForced() {
 		w.spoolProgress.stable = max(w.spoolProgress.stable, w.markersEnd())

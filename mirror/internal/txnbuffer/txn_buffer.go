@@ -1,10 +1,10 @@
-// Package txnbuffer implements the transaction buffer. The buffer holds the end of a source partition that has been fetched and is not yet
-// on the destination, including open transactions.
+// Package txnbuffer implements the transaction buffer. The buffer holds records that have been fetched from a source partition and are not
+// yet on the destination, including those of open transactions.
 //
-// When transactions overlap, there may be no offset below which all transactions are complete. A mirror that reads only committed records
-// then always shows a part of some transaction, and can't complete that transaction once the source is lost. The buffer releases a
-// transaction's first record only when it also holds the transaction's marker (R2). So a failover can append the rest of every transaction
-// that consumers have seen (R5).
+// Fetching with READ_COMMITTED doesn't keep transactions whole. If transactions interleave, the last stable offset can lie in the middle of
+// a committed transaction. The mirror would copy only the first part, and couldn't get the rest once the source is lost. So the buffer
+// releases a transaction's first record only when it also holds the transaction's marker (R2). A failover can then append the rest of every
+// transaction that consumers have seen (R5).
 //
 // txn_buffer.go holds the batches, and txns.go tracks how each transaction ended. spool.go moves batches to the spool and back. replay.go
 // rebuilds a buffer from the spool alone, and zeroloss_txn.go lets zero_loss decide when a transaction is released. The package does no I/O
@@ -38,8 +38,9 @@ const (
 	// maxSegment is small, because a single waiting batch keeps its whole segment in memory.
 	maxSegment = 56 << 10
 	maxEntry   = 1 << 20
-	// guaranteedBytes is how many waiting bytes a buffer may keep in memory even when the budget is used up. So one hanging transaction
-	// doesn't slow down short transactions in other partitions.
+	// guaranteedBytes is how much memory each buffer may always use for records that wait for open transactions. It applies even when the
+	// memory that all buffers share ([Budget]) is used up. So one hanging transaction doesn't slow down short transactions in other
+	// partitions.
 	guaranteedBytes = 256 << 10
 )
 
@@ -58,8 +59,8 @@ type segment struct {
 // position.
 type Start struct {
 	Offset int64
-	// Floor is the end of the last record below Offset. Only markers and aborted records lie between Floor and Offset, and a recovery may
-	// resume as early as Floor.
+	// Floor is the end of the last record below Offset. Only markers and aborted records lie between Floor and Offset. Those leave no trace
+	// in the destination's log, so after an interruption the mirror may resume as early as Floor.
 	Floor int64
 	Epoch int32 // the leader epoch at Offset-1, or -1
 }
@@ -86,7 +87,8 @@ type Buffer struct {
 	lastProgress time.Time // when end last advanced, or was last at the high watermark
 	lastOverlap  time.Time // when a batch last arrived during another producer's open transaction
 	stableCheck  stableCheck
-	// whole is false while a transaction that began before the buffer's start may still be open.
+	// whole is true once it is certain that the buffer knows of every open transaction. Until then, a transaction from before the buffer's
+	// start may still be open.
 	whole        bool
 	txnsResolved bool
 	lastTxn      struct { // the end and the arrival time of the newest transactional batch
@@ -147,7 +149,9 @@ type Response struct {
 	Aborted      []kmsg.FetchResponseTopicPartitionAbortedTransaction
 	Stable, High int64
 	RequestedAt  time.Time // when the request was sent; the broker read Stable and High after this time
-	NeedsRelease bool      // NeedsRelease makes the transactions that end in this response wait for [Buffer.Release].
+	// NeedsRelease is set if zero_loss protects transactions. A transaction that ends in this response is then not shown to consumers until
+	// the caller has stored its outcome and called [Buffer.Release].
+	NeedsRelease bool
 }
 
 // Add copies a response's batches into the buffer. It returns false if a transaction has ended, and the buffer can't find out whether it
@@ -157,7 +161,8 @@ func (w *Buffer) Add(a Response, now time.Time) bool {
 	remaining := len(a.Records)
 	w.txns.needsRelease = a.NeedsRelease
 	for b := range Batches(a.Records) {
-		// Old brokers may also send batches beyond the last stable offset (KAFKA-9807).
+		// A READ_COMMITTED response shows the outcome only of batches below the last stable offset. Old brokers may include batches beyond
+		// that offset (KAFKA-9807).
 		decided := a.Committed && b.BaseOffset() < a.Stable
 		dropped := aborted.Pass(b) && decided
 		room := remaining
@@ -205,14 +210,15 @@ func (w *Buffer) observe(b protocol.Batch, committed bool) {
 	w.epoch = max(w.epoch, b.PartitionLeaderEpoch(), 0)
 }
 
-// closeMarkerless ends the open transactions whose markers will never arrive. A source that is itself served by Lockstep can have such
-// transactions, before the offset at which a failback truncated its log. closeMarkerless returns false if the buffer can't find out whether
-// such a transaction was committed.
+// closeMarkerless ends the open transactions whose markers will never arrive. That happens if the source is itself served by Lockstep: a
+// failback can truncate its log between a transaction's records and its marker. closeMarkerless returns false if the buffer can't find out
+// whether such a transaction was committed.
 func (w *Buffer) closeMarkerless(a Response, now time.Time) bool {
 	c := &w.stableCheck
 	if c.stable >= 0 && c.high < 0 {
 		if a.RequestedAt.Before(c.at) {
-			// Several ranges are fetched concurrently, so this response may be older than the stored last stable offset.
+			// The high watermark must be read after the last stable offset in c.stable. Several Fetch requests can be in flight at once, so
+			// this response may be too old for that.
 			return true
 		}
 		c.stable = min(c.stable, a.Stable)
@@ -257,7 +263,8 @@ func (w *Buffer) free(below int64) {
 	}
 }
 
-// Trim discards the batches below to, which the destination has acknowledged.
+// Trim discards the batches below the given position. The caller passes the position up to which the destination has acknowledged the
+// batches.
 func (w *Buffer) Trim(to Start) {
 	if to.Offset <= w.start.Offset || to.Offset > w.end {
 		return
@@ -285,11 +292,12 @@ func (w *Buffer) Covers(offset int64) bool {
 	return w != nil && min(w.start.Floor, w.start.Offset) <= offset && offset <= w.end
 }
 
-// ReachedStable reports whether the buffer's end has reached the source's last stable offset. Only a READ_UNCOMMITTED Fetch then returns
-// more records (R1).
+// ReachedStable reports whether the buffer's end has reached the source's last stable offset. If so, a Fetch must be READ_UNCOMMITTED to
+// get more records (R1).
 func (w *Buffer) ReachedStable() bool { return w.end >= w.stable }
 
-// MaxUnfetchedTime is how long records above the last stable offset may stay unfetched while no transactions overlap.
+// MaxUnfetchedTime is how long the mirror leaves records above the source's last stable offset unfetched, before it fetches them with
+// READ_UNCOMMITTED. The mirror doesn't wait if batches have recently arrived during another producer's open transaction.
 const MaxUnfetchedTime = 250 * time.Millisecond
 
 // overlapMemory is how long a partition is assumed to have overlapping transactions after an overlap was last seen.
@@ -304,12 +312,14 @@ func (w *Buffer) NeedsUncommitted(now time.Time) bool {
 		// transaction stays open.
 		return true
 	}
-	// Without an overlap, READ_UNCOMMITTED is needed only when records below the high watermark have stayed unfetched for too long.
+	// No batch has recently arrived during another producer's open transaction. So READ_UNCOMMITTED is needed only when records below the
+	// high watermark have stayed unfetched for too long.
 	return w.end < w.high && now.Sub(w.lastProgress) >= MaxUnfetchedTime
 }
 
-// Limit returns the offset below which batches may be shown to clients. If a transaction's marker has not been fetched, the transaction's
-// first record and all later records must wait (R2).
+// Limit returns the source offset below which the buffer's batches may become visible to the destination's clients. If a transaction's
+// marker has not been fetched, the transaction's first record and all later records must wait (R2). With zero_loss, they also wait for
+// [Buffer.Release].
 func (w *Buffer) Limit() int64 { return w.txns.firstUnreleased(w.markersEnd()) }
 
 // markersEnd returns the offset below which every transaction has its marker in the buffer.
@@ -324,7 +334,8 @@ func (w *Buffer) Drained(at int64) bool {
 	return w.end == at && len(w.txns.open) == 0 && w.HasAllMarkers()
 }
 
-// Open returns the transactions that have no marker in the buffer, and those that [Buffer.ResolveTxns] has discarded, oldest first.
+// Open returns the transactions that a failover would leave out of the copy, oldest first. These are the transactions whose marker is not
+// in the buffer. After [Buffer.ResolveTxns], they include the ended transactions that the failover has decided to discard.
 func (w *Buffer) Open() []epoch.Txn { return w.txns.list() }
 
 // AwaitsAny reports whether any of the given producers has an open transaction. w may be nil.
@@ -354,8 +365,9 @@ func (w *Buffer) Idle(since time.Time) bool {
 	return w.lastTxn.at.Before(since)
 }
 
-// Backlogged reports whether at least most bytes, from offset on, are ready to be written and wait only for the destination. If the budget
-// is used up, a single byte is enough.
+// Backlogged reports whether the destination is falling behind. It counts the bytes from offset on that are ready to be written, and
+// returns true if they reach the given number. If the memory that all buffers share is used up, it returns true as soon as any byte is
+// ready.
 func (w *Buffer) Backlogged(offset int64, most int) bool {
 	if w.budget.Used() > w.budget.Limit {
 		most = 1
@@ -382,19 +394,19 @@ func (w *Buffer) Full() bool {
 	return share < 0
 }
 
-// ForceRelease releases the transactions that the source has reported as committed, without waiting for their markers. It is for a buffer
-// that is full and has no spool, because the mirror would otherwise be stuck for ever. Like [Buffer.Add], it returns false if a transaction
-// has ended, and the buffer can't find out whether it was committed.
+// ForceRelease lets records be copied without waiting for their transaction's marker, if a READ_COMMITTED response has shown that they are
+// committed. It is for a buffer that is full and has no spool, because the mirror would otherwise be stuck for ever. Like [Buffer.Add], it
+// returns false if the buffer can't find out whether an ended transaction was committed.
 func (w *Buffer) ForceRelease() bool {
 	w.txns.force()
 	return !w.txns.undecidedBelow(w.stable)
 }
 
-// Read returns the batches between the offsets from and to, and their total size, which is limited to about most bytes. Aborted records,
-// and the records of open transactions that must still wait, are replaced by batches without records. The batches are valid until the
-// buffer changes.
+// Read returns the batches in the offset range [from, to), and their total size. The third argument is an approximate limit for that size.
+// Aborted records, and the records of open transactions that must still wait, are replaced by batches without records. The batches are
+// valid until the buffer changes.
 //
-// If the first batch is in the spool and not in memory, Read returns only missing, a reference to the spool entry. The caller must read
+// If the first batch is in the spool and not in memory, Read returns no batches, but a reference to the spool entry. The caller must read
 // that entry, and pass it to [Buffer.Load].
 func (w *Buffer) Read(from, to int64, most int) (out []protocol.Batch, size int, missing *SpoolRef) {
 	if from < w.start.Offset && w.start.Epoch >= 0 && from < to {

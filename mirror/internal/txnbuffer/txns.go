@@ -28,8 +28,9 @@ type txnTracker struct {
 type openTxn struct {
 	first int64
 	epoch int16 // the producer epoch
-	// undecided is the offset of the transaction's first record that is not yet known to be committed, or math.MaxInt64. Earlier records
-	// came in a READ_COMMITTED response. For the later records, only the marker shows the outcome.
+	// undecided is the offset of the transaction's first record that is not yet known to be committed, or math.MaxInt64. A transaction can
+	// be committed on the source before the mirror has fetched its marker. Records that came in a READ_COMMITTED response are then known to
+	// be committed. For the other records, only the marker shows the outcome.
 	undecided int64
 	forced    bool // the records below undecided are copied without waiting for the marker
 }
@@ -123,8 +124,8 @@ func (x *txnTracker) undecidedBelow(offset int64) bool {
 	return false
 }
 
-// closeBelow ends the open transactions that began below offset. The caller knows that these are committed. The same producer may have
-// later records whose outcome is unknown, and these become a new open transaction.
+// closeBelow ends the open transactions that began below offset, which the caller knows to be committed. A producer may also have later
+// records whose outcome is unknown. Those records become a new open transaction.
 func (x *txnTracker) closeBelow(offset int64) {
 	for id, t := range x.open {
 		switch {

@@ -32,8 +32,9 @@ func (w *Buffer) Release(txns []zeroloss.LoggedTxn) {
 	w.txns.unreleased = slices.DeleteFunc(w.txns.unreleased, func(r zeroloss.LoggedTxn) bool { return free[r] })
 }
 
-// ResolveTxns decides, for a failover, about each transaction that is still open or unreleased. The transaction is kept if keeps returns
-// true, and is otherwise discarded. No response may be added to the buffer afterwards.
+// ResolveTxns decides at a failover which of the pending transactions are kept. A transaction is pending if it is open, or if it has ended
+// and still waits for [Buffer.Release]. It is kept if the given function returns true, and is otherwise discarded. [Buffer.Add] must not be
+// called afterwards.
 func (w *Buffer) ResolveTxns(keeps func(r zeroloss.LoggedTxn, end int64) bool) {
 	x := &w.txns
 	for id, t := range x.open {
@@ -46,8 +47,8 @@ func (w *Buffer) ResolveTxns(keeps func(r zeroloss.LoggedTxn, end int64) bool) {
 		if keeps(r, w.end) {
 			continue
 		}
-		// An aborted transaction is listed as discarded too. Its producer may not know about the abort, and must not be told that the
-		// transaction has committed.
+		// The failover stores this list, so that the producers on it are not told that their transactions have committed. An aborted
+		// transaction is listed too, because its producer may not know about the abort.
 		x.dropped = append(x.dropped, epoch.Txn{Producer: r.Producer, First: r.First})
 		if r.Commit {
 			x.aborted[r.Producer] = append(x.aborted[r.Producer], offsetRange{r.First, r.Marker})
@@ -61,7 +62,8 @@ func (w *Buffer) ResolveTxns(keeps func(r zeroloss.LoggedTxn, end int64) bool) {
 // TxnsResolved reports whether ResolveTxns has been called.
 func (w *Buffer) TxnsResolved() bool { return w.txnsResolved }
 
-// firstUnreleased returns the lowest first offset of the transactions that wait for their release, or limit if limit is lower.
+// firstUnreleased returns the offset of the first record whose transaction has ended, but still waits for [Buffer.Release]. It returns
+// limit if limit is lower.
 func (x *txnTracker) firstUnreleased(limit int64) int64 {
 	for _, r := range x.unreleased {
 		limit = min(limit, r.First)

@@ -16,8 +16,8 @@ type HandshakeLimiter chan struct{}
 // NewHandshakeLimiter returns a limiter, which all connections of a proxy should share.
 func NewHandshakeLimiter() HandshakeLimiter { return make(HandshakeLimiter, runtime.GOMAXPROCS(0)) }
 
-// Run performs the TLS handshake of tc, which must use pipe as its connection. The handshake computes only while it has one of the
-// limiter's slots.
+// Run performs the TLS handshake of tc, which must use pipe as its connection. The handshake must get one of the limiter's slots before it
+// uses the CPU. It gives the slot up while it waits for the network.
 func (h HandshakeLimiter) Run(ctx context.Context, tc *tls.Conn, pipe *TLSPipe) error {
 	c := &pacedConn{conn: pipe.Conn, ctx: ctx, slots: h}
 	pipe.peer = c
@@ -69,7 +69,8 @@ func (c *pacedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write releases the slot and doesn't acquire a new one, because all costly steps of a handshake follow a read.
+// Write first releases the handshake's slot in the [HandshakeLimiter], so that another handshake can use the CPU. Unlike Read, it acquires
+// no new slot afterwards, because all costly steps of a handshake follow a read.
 func (c *pacedConn) Write(b []byte) (int, error) {
 	c.release()
 	return c.conn.Write(b)

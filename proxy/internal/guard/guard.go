@@ -1,12 +1,12 @@
-// Package guard keeps clients from changing Lockstep's own topics, group and transactional ids in the cluster behind a listener. Clients
-// may still read all of them. This rule needs no ledger, so it also applies on a front that leads to the source. On the source, these names
-// belong to a second Lockstep.
+// Package guard keeps clients from changing the topics, the group and the transactional ids that Lockstep itself uses. Clients may still
+// read all of them. The guard recognises these resources by their names, without a ledger. So it protects them on the source too, where
+// another Lockstep may use them to mirror in the opposite direction.
 //
 // While only some waves of a source have moved, each topic and group lives on one cluster, its home. The package then also refuses requests
 // for topics and groups whose home is the other cluster.
 //
-//   - guard.go says which APIs can change Lockstep's own resources, and removes the refused part from a request.
-//   - request_filter.go finds the refused part and builds its response, by the names of kmsg's fields.
+//   - guard.go says which APIs can change Lockstep's own resources, and removes forbidden topics and groups from a request.
+//   - request_filter.go finds the forbidden entries of a request and builds their error responses, by the names of kmsg's fields.
 //   - produce.go does the same for a Produce request while it streams.
 //   - topicids.go remembers the ids of Lockstep's topics.
 //   - waves_moved.go refuses topics and groups that another mirror has moved away from a front's source.
@@ -48,8 +48,9 @@ const (
 	scopeListed
 )
 
-// scopeOf returns where an API's requests have the names of the resources that they change. It returns 0 for Produce, and for APIs that
-// can't change Lockstep's own resources. TestOwnNamesReachOnlyReaders lists those APIs.
+// scopeOf says where in a request of this API to find the topics, groups or transactional ids that the request changes. It returns 0 for
+// Produce, which [ProduceScanner] checks instead. It also returns 0 for APIs that can't change the ledger or any other resource that
+// Lockstep itself uses. TestOwnNamesReachOnlyReaders lists those APIs.
 func scopeOf(key int16) nameScope {
 	switch kmsg.Key(key) {
 	case kmsg.OffsetCommit, kmsg.OffsetDelete, kmsg.JoinGroup, kmsg.SyncGroup, kmsg.Heartbeat, kmsg.LeaveGroup,
@@ -99,8 +100,8 @@ func NeedsCheck(key, version int16, start []byte, size int) bool {
 	return len(start) < size || mayContainOwnName(start)
 }
 
-// Exchange is one client request together with the means to respond to it or forward it. The guard gets it before any other handler, to
-// refuse the parts that the client must not change or use.
+// Exchange is one client request together with the means to respond to it or forward it. The proxy passes it to this package before any
+// other handler, so that topics and groups that are forbidden to the client can be refused.
 type Exchange interface {
 	virtual.Exchange
 	// ClosedRules returns the rules that list the topics and groups which have left the source, or are leaving it. It returns nil unless
@@ -190,8 +191,8 @@ func filterRequest(x Exchange, req kmsg.Request, topic func(name string, id [16]
 	s.apply(x, req)
 }
 
-// apply refuses the whole request if s.first is already set. Otherwise it refuses the entries that the filter rejects, and passes the rest
-// of the request on.
+// apply refuses the forbidden topics and groups of a request, and passes the rest of the request on. To have the whole request refused
+// instead, the caller stores a refusal in s.first beforehand.
 func (s *requestFilter) apply(x Exchange, req kmsg.Request) {
 	var found []*refusal
 	s.finalise = func(no *refusal) *refusal { // this first pass only collects the refusals, and removes no entry
@@ -233,7 +234,8 @@ func (s *requestFilter) respond(x Exchange, req kmsg.Request) {
 	if s.first.what != "" {
 		x.LogRefusal(s.first.forLog())
 	}
-	if left == 0 && req.Key() != protocol.KeyMetadata { // the rest of a Metadata response must come from the broker
+	if left == 0 && req.Key() != protocol.KeyMetadata {
+		// Metadata is forwarded even if no topic is left, because the response must list the brokers.
 		x.Reply([][]byte{own.AppendTo(nil)})
 		return
 	}

@@ -31,9 +31,9 @@ type ProduceScanner struct {
 	OnTopic func(byID bool, topic []byte)
 	// NewFacts lists the topics and the transactional id of this request that Usage doesn't have yet.
 	NewFacts []waves.Fact
-	// Homes and TopicNames are set by the caller for each request of a client that has moved to the destination. Homes says on which
-	// cluster each topic lives. The scanner sets NeedsHome if a topic may not belong to a cluster yet, and the request must then go through
-	// [Handle].
+	// Homes says which cluster each topic is assigned to, while clients use both clusters. A new topic has no cluster at first. If the
+	// scanner finds a topic that is possibly unassigned, it sets NeedsHome, and the request must then go through [Handle]. The caller sets
+	// Homes and TopicNames for each request of a client that has moved to the destination.
 	Homes      waves.Homes
 	TopicNames *TopicNameCache
 	NeedsHome  bool
@@ -373,8 +373,9 @@ func (p *ProduceScanner) checkTopic(text []byte, last *byte) {
 		p.topicRefusal = checkOwnTopic(string(text))
 	}
 	if p.topicRefusal == nil && p.Usage != nil {
-		// The topic is not refused so far, but it may have moved away (Closed), or may not be tracked yet (Usage). Most requests repeat the
-		// last admitted topic. That topic needs no second look-up as long as Closed has not changed.
+		// admitTopic refuses the topic if a switch has moved it off the source or is moving it, and otherwise remembers that the client
+		// writes it. Most requests repeat the last admitted topic. That topic needs no second check as long as p.Closed, the list of such
+		// moved topics, is unchanged.
 		justAdmitted := p.lastClosed == p.Closed && string(p.lastAdmitted) == string(text)
 		if !justAdmitted {
 			p.topicRefusal = p.admitTopic(byID, text)

@@ -31,7 +31,8 @@ func (h *HeaderScanner) Begin(version int16, skip int) {
 // Feed parses the next bytes of the request. It does nothing unless Begin has been called for the request.
 func (h *HeaderScanner) Feed(b []byte) {
 	for p := &h.scanner; len(b) > 0; {
-		if h.missing > 0 { // the header is part of the records, which are skipped below
+		if h.missing > 0 {
+			// Copy the missing bytes of the batch header now. They are the start of the partition's records, which the next lines skip.
 			h.readHeader(b)
 		}
 		n := min(p.skip, len(b))

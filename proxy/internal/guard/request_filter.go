@@ -17,14 +17,21 @@ import (
 // request or entry is allowed.
 type refusal struct {
 	code int16
-	// what describes the refused thing for the log, as in `the topic "__lockstep_ledger"`. It is empty if no warning should be logged.
-	what       string
-	why        string // why is the whole error message. It is empty if the refused thing is one of Lockstep's own.
-	fromBroker bool   // the broker would return the same error, and why is the broker's message
+	// what (for the log) is a description of the refused resource, such as `the topic "__lockstep_ledger"`. It is empty if no warning
+	// should be logged.
+	what string
+	// The error message for the client. It is empty for a resource that Lockstep itself uses, because such resources get a standard
+	// message.
+	why        string
+	fromBroker bool // the error code and the message are the broker's own
 
-	about        resourceRef
-	byHome       bool // the refusal is about which cluster the topic or group lives on
-	wrongCluster bool // the refusal shows that the client uses the wrong cluster
+	about resourceRef
+	// byHome is set if the refusal has to do with the resource's cluster: the resource lives on the other cluster, is being moved, or its
+	// cluster is unknown.
+	byHome bool
+	// wrongCluster is set if the client has tried to change a resource that lives on the other cluster. `lockstep status` lists such
+	// clients.
+	wrongCluster bool
 }
 
 // brokerRefusal returns a refusal with the error that the broker has returned, or would return. message may be nil.
@@ -83,7 +90,8 @@ func stringField(v reflect.Value, field string) string {
 	return ""
 }
 
-// listFields returns the names of the list fields in requests and responses whose entries are checked or refused individually.
+// listFields returns the names of the kmsg fields that hold lists, such as a request's topics. Each entry of such a list can get its own
+// error in the response.
 func listFields() []string {
 	return []string{"Topics", "TopicNames", "Groups", "GroupIDs", "Resources", "Markers", "Transactions", "Dirs", "Partitions", "Members"}
 }
@@ -208,7 +216,7 @@ func copyKeys(q, a reflect.Value) {
 	}
 }
 
-// assign copies the value of the argument from into the argument to. Either may be a pointer, because some of Kafka's strings are nullable.
+// assign copies the value of its second argument into its first. Either may be a pointer, because some of Kafka's strings are nullable.
 func assign(to, from reflect.Value) {
 	from = reflect.Indirect(from)
 	if !from.IsValid() {
@@ -252,8 +260,9 @@ func fillRefusal(q, a reflect.Value, no *refusal) {
 	}
 }
 
-// mergeResponses adds the entries of own, which is the guard's response, to all, which is the broker's response. If both responses have an
-// entry for the same producer or transaction, the two entries are merged.
+// mergeResponses adds the errors for the refused parts of a request to the broker's response. The first argument is the response that
+// Lockstep has built for those parts, and the second is the broker's response. If both have an entry for the same producer or transaction,
+// the two entries are merged.
 func mergeResponses(own, all reflect.Value) {
 	for _, list := range listFields() {
 		from := own.FieldByName(list)

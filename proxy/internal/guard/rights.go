@@ -33,7 +33,7 @@ func (t topicRights) denies(op kmsg.ACLOperation) bool {
 	return t.allowedOps&(1<<op) == 0
 }
 
-// describeTopics queries the client's rights on topics, and passes the result to the callback then. It sends a Metadata request over the
+// describeTopics queries the client's rights on topics, and passes the result to the callback. It sends a Metadata request over the
 // client's connection, with topic creation turned off. The topics must be given either all by name or all by id.
 func describeTopics(x Exchange, topics []topicRef, then func(map[topicRef]topicRights)) {
 	found := map[topicRef]topicRights{}

@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A refusal that is caused by waves reveals a mirror's name, and makes the client appear in `lockstep status`. So the guard first has the
-// broker check the client. The broker closes a connection that has not logged in. A client that is not authorised for the topic or group
-// gets only the broker's authorisation error.
+// A front refuses requests for a topic or group that lives on the other cluster. Such a refusal reveals a mirror's name, and makes the
+// client appear in `lockstep status`. So the front first queries the client's rights at the broker. If the client has not logged in, the
+// broker closes the connection. If the client is not authorised for the topic or group, it gets only the broker's authorisation error.
 
 // resourceRef identifies a topic or group that the guard refuses to a client because of waves. The guard checks the client's rights on this
 // resource before it reveals the reason. In any other refusal, the resourceRef is zero.
@@ -25,8 +25,9 @@ func (s resourceRef) String() string {
 	return fmt.Sprintf("the %s %s", s.kind, problem.Name(s.name, maxName))
 }
 
-// authoriseRefusals checks at the broker whether the client is authorised for the refused topics and groups. Afterwards it passes the
-// function replace to the callback then. replace turns a refusal into the broker's authorisation error if the client is not authorised.
+// authoriseRefusals is called before Lockstep refuses topics or groups to a client. It checks at the broker whether the client is
+// authorised for them, and passes a function to the callback. That function turns a refusal into the broker's authorisation error if the
+// client is not authorised.
 func authoriseRefusals(x Exchange, req kmsg.Request, refusals []*refusal, then func(replace func(*refusal) *refusal)) {
 	v := &rightsCheck{x: x, req: req, denied: map[resourceRef]*kerr.Error{}}
 	names := map[string]map[string]bool{"topic": {}, "group": {}}
@@ -40,7 +41,7 @@ func authoriseRefusals(x Exchange, req kmsg.Request, refusals []*refusal, then f
 	})
 }
 
-// rightsCheck checks at the broker whether a client is authorised for the topics and groups that the guard is about to refuse. An
+// rightsCheck checks at the broker whether a client is authorised for the topics and groups that a front is about to refuse. An
 // unauthorised client gets the broker's authorisation error instead, and so learns nothing about mirrors or waves.
 type rightsCheck struct {
 	x      Exchange
@@ -74,8 +75,9 @@ func (v *rightsCheck) checkGroups(names []string, then func()) {
 	})
 }
 
-// checkTopics checks the client's rights on the topics. If possible, it sends the client's request with ValidateOnly instead of a Metadata
-// request. Metadata needs the right to describe a topic, which a client that may create or configure the topic can lack.
+// checkTopics checks the client's rights on the topics. If the client's request supports ValidateOnly, checkTopics sends the broker a copy
+// with that option. Otherwise it reads the rights from a Metadata response. Metadata is the second choice, because it needs the right to
+// describe a topic. A client can lack that right and still be allowed to create or configure the topic.
 func (v *rightsCheck) checkTopics(names []string, then func()) {
 	if len(names) == 0 {
 		then()
@@ -122,7 +124,8 @@ func (v *rightsCheck) checkTransaction(topics []string, then func()) {
 	})
 }
 
-// readDryRun remembers the topics for which the response to a dry run has an authorisation error.
+// readDryRun reads the response to a request that was sent with ValidateOnly to test the client's rights. It remembers the topics that have
+// an authorisation error.
 func (v *rightsCheck) readDryRun(a reflect.Value) {
 	entries := a.FieldByName("Topics")
 	if !entries.IsValid() {

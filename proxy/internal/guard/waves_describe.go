@@ -21,8 +21,8 @@ func (l *homeChecker) handleReadOnly(req kmsg.Request) bool {
 	switch q := req.(type) {
 	case *kmsg.ListGroupsRequest:
 		virtual.SendRequest(l, q, func(r *kmsg.ListGroupsResponse) {
-			// A group is left out while it is unknown on which cluster it lives, because it may live on the source. If the group turns out
-			// to live on this cluster, it is listed within seconds.
+			// List only the groups that are known to live on the client's cluster. A group whose cluster is still unknown could be a mere
+			// copy of a group on the source. If the group turns out to live on the client's cluster, it is listed within seconds.
 			r.Groups = slices.DeleteFunc(r.Groups, func(g kmsg.ListGroupsResponseGroup) bool {
 				home, sure := l.homes.Group(g.Group)
 				return g.Group != ledger.Group && (!sure || home.Elsewhere(l.side))

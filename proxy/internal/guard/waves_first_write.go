@@ -14,9 +14,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A topic can exist on the destination without belonging to either cluster yet, because a consumer's request has created it. The first
-// write of a moved client then claims the topic, which reserves its name for the destination. The write waits for the outcome of that claim
-// instead of being refused. A refusal would lose a write with acks=0, and would let the next batch overtake the refused batch.
+// This file handles the first write to a new topic while clients use both clusters. Each topic must then be assigned to one cluster. But a
+// consumer's request can create a topic on the destination without assigning it. So when a client on the destination first writes to such a
+// topic, the front tries to assign the topic to the destination.
+//
+// The write waits for the result instead of being refused. A refusal would lose a write with acks=0, and would let the next batch overtake
+// the refused batch.
 
 // TopicNameCache maps topic ids to names for one client connection. It holds only topics that the client writes by id and that the ledger
 // doesn't list. Later writes to these topics then need no look-up at the broker. The zero value is ready for use.
@@ -34,7 +37,8 @@ func (w *TopicNameCache) learn(id [16]byte, name string) {
 	}
 }
 
-// NeedsHome reports whether a topic of a Produce request on the destination may not belong to a cluster yet. Such a request must go through
+// NeedsHome reports whether a topic of a Produce request on the destination is possibly still unassigned. While clients use both clusters,
+// each topic must be assigned to one of them, its home, before it is written. If NeedsHome returns true, the request must go through
 // [Handle].
 func (w *TopicNameCache) NeedsHome(h waves.Homes, byID bool, topic []byte) bool {
 	if !byID {
@@ -53,8 +57,9 @@ func refOf(byID bool, topic []byte) topicRef {
 	return topicRef{name: string(topic)}
 }
 
-// assignProduceHomes makes sure that each topic of a Produce request is assigned to one of the two clusters, and then passes the request
-// on. It refuses the topics that belong to the source.
+// assignProduceHomes handles a Produce request on the destination while other clients still use the source. Each topic may then be written
+// on only one cluster. assignProduceHomes tries to assign the request's unassigned topics to the destination, and refuses those that turn
+// out to belong to the source. It passes the rest of the request on.
 func assignProduceHomes(x WaveExchange) {
 	l := &homeChecker{WaveExchange: x, topics: map[string]*refusal{}}
 	l.homes, l.side = x.Homes()
@@ -88,8 +93,8 @@ func assignProduceHomes(x WaveExchange) {
 	})
 }
 
-// scanProduce calls check for each topic of a complete Produce request. Afterwards the callback then gets an edit that puts the refusals
-// into the response, or nil if no topic was refused.
+// scanProduce calls check for each topic of a complete Produce request. check may return an error with which to refuse the topic. The last
+// callback gets an edit that puts these errors into the broker's response, or nil if no topic was refused.
 func scanProduce(x Exchange, check func(byID bool, topic []byte) *refusal, then func(moved.Edit)) {
 	const beforeClientID = 8
 	p := ProduceScanner{extraCheck: check}
@@ -102,9 +107,10 @@ func scanProduce(x Exchange, check func(byID bool, topic []byte) *refusal, then 
 	then(edit)
 }
 
-// claimByWrite reserves topics for the client's cluster. It reserves only topics that belong to no cluster yet and that the client may
-// write. The callback then gets the refusals. A topic that the broker doesn't have is refused too, because it could be created before the
-// write arrives.
+// claimByWrite assigns topics to the cluster that the writing client is connected to, so that clients of the other cluster can't write them
+// too. It skips topics that are already assigned to a cluster. The callback gets an error for each topic that could not be assigned, for
+// example because the client has no right to write it. A topic that the broker doesn't have also gets an error, because it could be created
+// before the write arrives.
 func (l *homeChecker) claimByWrite(topics []topicRef, then func(refused map[topicRef]*refusal)) {
 	describeTopics(l, topics, func(found map[topicRef]topicRights) {
 		refused := map[topicRef]*refusal{}
@@ -132,8 +138,9 @@ func (l *homeChecker) claimByWrite(topics []topicRef, then func(refused map[topi
 	})
 }
 
-// claimByTransaction reserves the topics of an AddPartitionsToTxn request for the client's cluster, like claimByWrite. Adding a topic is
-// treated as a write, because the transaction's marker will be written to the topic.
+// claimByTransaction handles the topics of an AddPartitionsToTxn request that are not yet assigned to either cluster. If the client is on
+// the destination, it assigns them to the destination, as a first write would. Adding a topic counts as a write, because the transaction's
+// marker will be written to the topic.
 func (l *homeChecker) claimByTransaction(q *kmsg.AddPartitionsToTxnRequest, then func()) {
 	var open []topicRef
 	for _, t := range q.Topics {

@@ -31,14 +31,14 @@ type WaveExchange interface {
 	Joined(group string) bool
 	// TopicNames returns the connection's cache of topic names by id.
 	TopicNames() *TopicNameCache
-	// RunOffLoop runs work on another goroutine. Afterwards the callback then runs on the event loop.
+	// RunOffLoop runs its first argument on another goroutine, and afterwards its second argument on the event loop.
 	RunOffLoop(work func(context.Context), then func())
 	// LogHomeRefusal logs why a request for a topic or group of the other cluster was refused.
 	LogHomeRefusal(why string)
 }
 
-// NeedsHomes reports whether the guard must check requests of this API on the given cluster, while the mirrors or waves of a source are on
-// different clusters.
+// NeedsHomes reports whether requests of this API must be checked for topics and groups that live on the other cluster. side is the
+// client's cluster. The check applies only while some clients of a source have moved to the destination and others have not.
 func NeedsHomes(key int16, side epoch.Side) bool {
 	api, _ := protocol.LookupAPI(key)
 	return api.Apart > protocol.ApartUse && (api.Apart != protocol.ApartCopy || side == epoch.SideSource)
@@ -59,8 +59,9 @@ type homeChecker struct {
 	validateOnly bool // the request is a CreateTopics with ValidateOnly
 }
 
-// resolveHomes looks up on which cluster each of the request's groups lives. The callback then gets a homeChecker that wraps x, or x itself
-// if the request needs no such check.
+// resolveHomes prepares the check that refuses topics and groups which live on the other cluster, while clients use both clusters. It looks
+// up the cluster of each group in the request. It passes the callback a wrapper of x that makes the check, or x itself if the request needs
+// no check.
 func resolveHomes(x Exchange, req kmsg.Request, then func(Exchange)) {
 	l := &homeChecker{groups: map[string]*refusal{}, topics: map[string]*refusal{}}
 	l.WaveExchange, _ = x.(WaveExchange)
@@ -98,8 +99,9 @@ func resolveHomes(x Exchange, req kmsg.Request, then func(Exchange)) {
 	})
 }
 
-// querySource looks groups up on the source, stores their refusals in l.groups, and runs the callback then. unsure lists the groups that
-// may live on the source. deleted lists the groups that the request deletes on the source.
+// querySource queries the source to decide whether a client's request may use some groups. unsure lists the groups whose cluster is not
+// known yet. deleted lists the groups that the client wants to delete on the source. For each group, querySource stores an error in
+// l.groups, or nil if the request may use the group. Finally it runs the callback.
 func (l *homeChecker) querySource(unsure, deleted []string, then func()) {
 	var found map[string]waves.Home
 	var anchors map[string]string
@@ -129,8 +131,9 @@ func (l *homeChecker) querySource(unsure, deleted []string, then func()) {
 	})
 }
 
-// groupsToCheck returns the groups that a request queries, or that it changes from outside the group. A member's offset commit is not
-// checked, because the commit belongs on the cluster where the member has joined.
+// groupsToCheck returns the groups of a request that must live on the client's cluster. These are the groups that the request reads, or
+// that it changes without coming from a member, as an admin tool's request does. A member's offset commit is exempt, because the commit
+// belongs on the cluster where the member has joined.
 func groupsToCheck(req kmsg.Request) (groups []string) {
 	switch q := req.(type) {
 	case *kmsg.OffsetCommitRequest:
@@ -163,7 +166,7 @@ func requestGroup(req kmsg.Request) string { return groupOf(reflect.ValueOf(req)
 // lives, and whether a switch is moving it. The other cluster has at most a copy, and changes to a copy would be lost.
 func (l *homeChecker) checkHome(home waves.Home, kind, name string) *refusal {
 	if !home.Away(l.side) {
-		// The topic or group lives on the client's cluster, and no other mirror's switch is moving it away.
+		// The topic or group lives on the client's cluster, and is not being moved away.
 		return nil
 	}
 	if l.readOnly && !home.Elsewhere(l.side) {
@@ -199,8 +202,8 @@ func homeRefusal(err *kerr.Error, about resourceRef, why string) *refusal {
 	return &refusal{code: err.Code, why: why, about: about, byHome: true}
 }
 
-// report logs a refusal if it is about which cluster a topic or group lives on. It returns the refusal unchanged. If the client uses the
-// wrong cluster, report also lists the client in `lockstep status`.
+// report logs the given refusal if its cause is the location of a topic or group. If the refusal shows that the client uses the wrong
+// cluster, the client is also listed in `lockstep status`. The refusal is returned unchanged.
 func (l *homeChecker) report(no *refusal) *refusal {
 	if no != nil && no.byHome {
 		l.LogHomeRefusal(no.why)
@@ -221,14 +224,17 @@ func (l *homeChecker) checkTopic(name string, id [16]byte) *refusal {
 		name = l.homes.Name(id)
 	}
 	no := cmp.Or(l.topics[name], l.checkHome(l.homes.Topic(name, id), "topic", name))
-	if l.Header().Key == protocol.KeyAddPartitionsToTxn { // the transaction's marker would be written into the copy
+	if l.Header().Key == protocol.KeyAddPartitionsToTxn {
+		// Adding a topic to a transaction is refused like a write, because the transaction's marker would be written into the copy. But
+		// this API needs its own error codes.
 		return no.withError(retriableOrDenied(no, kerr.ConcurrentTransactions))
 	}
 	return no
 }
 
-// retriableOrDenied returns the error for a refused topic in a request about a transaction or a group. It returns retriable if the refusal
-// is temporary. Otherwise it returns TOPIC_AUTHORIZATION_FAILED, because these APIs have no other permanent error for a topic.
+// retriableOrDenied chooses the error code with which a front refuses a topic in a request about a transaction or a group. For a temporary
+// refusal, it returns its second argument. Otherwise it returns TOPIC_AUTHORIZATION_FAILED, because these APIs have no other permanent
+// error for a topic.
 func retriableOrDenied(no *refusal, retriable *kerr.Error) *kerr.Error {
 	if no != nil && no.code == kerr.RequestTimedOut.Code {
 		return retriable
@@ -236,8 +242,9 @@ func retriableOrDenied(no *refusal, retriable *kerr.Error) *kerr.Error {
 	return kerr.TopicAuthorizationFailed
 }
 
-// altersSourceOffsets reports whether a request from outside a group changes the group's offsets on the source. Once a topic has moved, the
-// group's offsets in that topic belong to the destination. So they must not change on the source until the group has moved too.
+// altersSourceOffsets reports whether a non-member, such as an admin tool, changes a group's offsets on the source with this request. The
+// topics of such a request must be checked. Once a topic has moved to the destination, the group's offsets for that topic must not change
+// on the source until the group has moved too.
 func (l *homeChecker) altersSourceOffsets(req kmsg.Request) bool {
 	return l != nil && l.side == epoch.SideSource && len(groupsToCheck(req)) > 0
 }

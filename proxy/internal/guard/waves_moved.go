@@ -16,28 +16,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// After a topic has moved to the destination, the source would go on acknowledging writes to it, and its consumers on the source would wait
-// for ever (W30). So the fronts of the mirrors that stay on the source refuse writes and reads of the topic. They don't change Metadata
-// responses, because many clients request all topics, and some clients fail completely if one topic has an error.
+// One wave can move its topics to the destination while other clients still use the source. The source would go on acknowledging writes to
+// a moved topic, and the topic's consumers on the source would wait for ever (W30). So the fronts that still lead to the source refuse
+// writes and reads of the topic. They don't change Metadata responses, because many clients request all topics, and some clients fail
+// completely if one topic has an error.
 
 // UsageTracker remembers which topics and transactional ids a client connection uses, so that Lockstep can tell which clients a wave's
 // switch affects. A connection provides one if its front has [waves.Rules].
 type UsageTracker interface {
-	// Tracked reports whether a topic or transactional id of a Produce request needn't be reported to the tracker, for example because it
-	// was reported before. Tracked must not keep name.
+	// Tracked reports whether the caller can skip a topic or transactional id of a Produce request, for example because the connection is
+	// already known to use it. Tracked must not keep name.
 	Tracked(kind waves.Kind, byID bool, name []byte) bool
 }
 
 // Refusal describes, for the log, a topic, group or transactional id that a client was not allowed to use.
 type Refusal struct {
-	What  string // the refused thing, or empty if no warning should be logged
-	Moved bool   // true if the thing has moved to the other cluster; false if it is one of Lockstep's own
+	What string // the refused thing, or empty if no warning should be logged
+	// Moved is true if the resource was refused because it has moved to the other cluster. It is false if the resource is one that Lockstep
+	// itself uses, such as the ledger.
+	Moved bool
 }
 
 func (r *refusal) forLog() Refusal { return Refusal{r.what, r.why != ""} }
 
-// admitTopic returns a refusal if a topic of a Produce request has left the source, or is leaving it. Otherwise it tracks that the client
-// writes the topic. A refused write is not tracked.
+// admitTopic checks one topic of a Produce request. It returns a refusal if a switch has moved the topic to the destination, or is moving
+// it. Otherwise it remembers that the client writes the topic, so that Lockstep can tell which clients a later switch affects.
 func (p *ProduceScanner) admitTopic(byID bool, text []byte) *refusal {
 	if r := p.Closed; r != nil && len(r.Topics) > 0 {
 		var no *refusal
@@ -76,8 +79,9 @@ func movedRefusal(code int16, kind, name, mirror string) *refusal {
 	}
 }
 
-// checkClosedTopic returns the refusal for a topic that is closed on the source, or nil. A topic is closed if another mirror or wave has
-// moved it to the destination, or is moving it. The error depends on the API, and is retriable until the topic has moved.
+// checkClosedTopic decides whether a client on the source may use a topic that a switch has moved to the destination, or is moving. It
+// returns nil if the request may pass, and for all other topics. Otherwise it returns a refusal. The refusal's error depends on the API,
+// and is retriable until the topic has moved.
 func checkClosedTopic(r *waves.Rules, key int16, name string, id [16]byte) *refusal {
 	name, c, closed := r.Topic(name, id)
 	switch {
@@ -87,8 +91,8 @@ func checkClosedTopic(r *waves.Rules, key int16, name string, id [16]byte) *refu
 		// Some clients fail as a whole if any topic in a Metadata response has an error.
 		return nil
 	case key == protocol.KeyFetch && !c.Moved:
-		// Consumers may go on reading. The topic's switch may still be given up, or a failover may be bringing the topic back to the
-		// source.
+		// Consumers may go on reading, because the topic may yet end up on the source. Either its switch is unfinished and may be
+		// cancelled, or the topic is being moved back from the destination.
 		return nil
 	}
 
@@ -153,7 +157,7 @@ func GroupAndTxnID(hdr protocol.RequestHeader, body []byte) (group, transaction 
 	return group, transaction
 }
 
-// ChangesTopics reports whether an API other than Produce can change a topic.
+// ChangesTopics reports whether requests of the given API can change a topic. It returns false for Produce, which is checked separately.
 func ChangesTopics(key int16) bool {
 	return scopeOf(key)&scopeListed != 0 && key != protocol.KeyMetadata
 }
@@ -175,8 +179,9 @@ func filterFetch(x Exchange, q *kmsg.FetchRequest) {
 	x.After(min(refusalDelay, time.Duration(q.MaxWaitMillis)*time.Millisecond), func() { filterRequest(x, q, allowAnyTopic) })
 }
 
-// refuseShareFetch refuses the first request of a share session if the request lists a topic that has moved. The request's other topics are
-// not fetched either. The client could not acknowledge their records without a session, so the broker would give up on those records.
+// refuseShareFetch refuses the first request of a share session if the request lists a topic that has moved to the destination. The request
+// then doesn't reach the broker, so no session is created. The request's other topics are not fetched either. If they were, the client
+// would have no session in which to acknowledge their records, and the broker would eventually discard those records as undeliverable.
 func refuseShareFetch(x Exchange, q *kmsg.ShareFetchRequest) (refused bool) {
 	var found []*refusal
 	for _, t := range q.Topics {

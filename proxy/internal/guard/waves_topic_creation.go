@@ -60,9 +60,9 @@ func filterMetadata(x Exchange, q *kmsg.MetadataRequest) {
 	})
 }
 
-// mayLiveElsewhere reports whether a topic without a copy may belong on the other cluster. The client's cluster must not create such a
-// topic. While clients use both clusters, a new topic's name is first reserved for its creator's cluster, so that only one cluster gets the
-// topic (W40).
+// mayLiveElsewhere reports whether the client's cluster must not auto-create a topic, because the topic's name may be reserved for the
+// other cluster. While clients use both clusters, a new topic's name is first reserved for its creator's cluster, so that only one cluster
+// gets the topic (W40). The result is false for a mirrored topic that both clusters already have.
 func (l *homeChecker) mayLiveElsewhere(name string) bool {
 	if l == nil {
 		return false
@@ -79,9 +79,11 @@ func (l *homeChecker) mayLiveElsewhere(name string) bool {
 	return home.Away(l.side) && !home.Copied
 }
 
-// claimNewTopics reserves the topic names of a CreateTopics request for the client's cluster, and runs the callback then. It skips topics
-// whose cluster is already decided. The broker validates the creation first, so only a client with the right to create a topic decides
-// where the topic lives. autoCreate says that the client has only named the topics in a Metadata request.
+// claimNewTopics keeps a new topic from being created on both clusters while waves of clients use both. It reserves the names in a
+// CreateTopics request for the client's cluster, and afterwards runs the callback. It skips names that already belong to a cluster.
+//
+// The broker validates the creation first, so only a client with the right to create a topic can reserve its name. autoCreate says that the
+// client has only named the topics in a Metadata request.
 func (l *homeChecker) claimNewTopics(q *kmsg.CreateTopicsRequest, autoCreate bool, then func()) {
 	if l == nil {
 		then()
@@ -106,8 +108,8 @@ func (l *homeChecker) claimNewTopics(q *kmsg.CreateTopicsRequest, autoCreate boo
 			case autoCreate && (t.ErrorCode == kerr.TopicAuthorizationFailed.Code || t.ErrorCode == kerr.InvalidTopicException.Code):
 				l.topics[t.Topic] = nil // the broker will refuse the topic itself, in its Metadata response
 			case autoCreate, t.ErrorCode == 0:
-				// The validation has passed, or its error doesn't apply to auto-creation. For auto-creation, a broker uses its own defaults
-				// and needn't be the controller.
+				// Reserve the name if the validation has passed. For auto-creation, ignore all remaining errors, such as NOT_CONTROLLER or
+				// an invalid replication factor. Any broker can auto-create a topic, and uses its own defaults for it.
 				valid = append(valid, t.Topic)
 			default:
 				// Return the validation's error. If the real request were forwarded, it could create the topic although the name is not
@@ -119,8 +121,8 @@ func (l *homeChecker) claimNewTopics(q *kmsg.CreateTopicsRequest, autoCreate boo
 	})
 }
 
-// claimTopics tries to reserve the topics' names for the client's cluster. It stores each topic's outcome in l.topics, and runs the
-// callback then.
+// claimTopics tries to reserve the topics' names for the client's cluster, so that clients of the other cluster can't create the same
+// topics. It stores each topic's outcome in l.topics, and afterwards runs the callback.
 func (l *homeChecker) claimTopics(topics []string, autoCreate bool, then func()) {
 	if len(topics) == 0 {
 		then()

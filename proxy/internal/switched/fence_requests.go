@@ -14,12 +14,14 @@ type RequestKind uint8
 
 // These are the kinds of requests.
 const (
-	// Writing requests must wait as soon as the switch begins to make requests wait. The switch waits for the responses to writes that were
-	// already forwarded.
+	// Writing is the kind of requests that change something, such as Produce. A switch blocks them first, and waits for the responses to
+	// those that were already forwarded.
 	Writing RequestKind = iota
-	// Finishing requests end a client's work, such as an offset commit. So a switch forwards them a little longer than other writes.
+	// Finishing is the kind of writes with which a client completes its work, such as OffsetCommit and EndTxn. A switch blocks them a
+	// little later than other writes.
 	Finishing
-	// Reading requests are Fetch requests. They wait during a switch, unless another request is queued behind them.
+	// Reading is the kind of Fetch requests. A Fetch waits during a switch, unless it would delay a commit or a heartbeat that follows it
+	// on the same connection.
 	Reading
 	// LongPolling requests wait during a switch. The switch doesn't wait for the responses to those already forwarded. Brokers may delay
 	// these responses for a long time, and nothing that the requests change is mirrored.
@@ -88,7 +90,7 @@ func ClearMaxWait(frame []byte) bool {
 // Sessionless reports whether a Fetch request uses no fetch session. known is false if start is too short to decide, or if the request's
 // version has no sessions.
 func Sessionless(start []byte) (sessionless, known bool) {
-	const epochAt = 4 + 4 + 4 + 1 + 4 // the maximum wait, two sizes, the isolation level and the session's id
+	const epochAt = 4 + 4 + 4 + 1 + 4 // The session epoch follows MaxWaitMillis, MinBytes, MaxBytes, IsolationLevel and SessionID.
 	b, version := fetchFromMaxWait(start)
 	if version < fetchWithSession || len(b) < epochAt+4 {
 		return false, false

@@ -29,8 +29,8 @@ type ProducerAdopter struct {
 
 	notes    txnnote.Store
 	atSwitch *txnnote.Snapshot // what the switch has stored about the transactional ids
-	// adopting has the transactional ids that this instance is taking over for moved producers. storing has the ids about which this
-	// instance is writing to the ledger.
+	// adopting and storing are two sets of transactional ids. The first has the ids for which this instance is getting a new producer id on
+	// a producer's behalf. The second has the ids whose ledger entries this instance is writing.
 	adopting, storing sync.Map
 }
 
@@ -55,8 +55,8 @@ func NewProducerAdopter(inner Handler, coordinators Coordinators, notes txnnote.
 	return &ProducerAdopter{TxnAborter: t, notes: notes, atSwitch: atSwitch}
 }
 
-// Intercepts reports true for all requests of transactions, and for the requests that the inner handler intercepts. Unlike
-// [TxnAborter.Intercepts], it has no time limit, and goes on for as long as the clients use this cluster.
+// Intercepts reports whether the adopter must see a request. That is true for every transactional request, however long ago the switch was.
+// It is also true for the requests that the wrapped handler intercepts.
 func (c *ProducerAdopter) Intercepts(hdr protocol.RequestHeader) bool {
 	return transactional(hdr) || c.Handler.Intercepts(hdr)
 }
@@ -88,7 +88,8 @@ func (c *ProducerAdopter) hasLocalIdentity(hdr protocol.RequestHeader, frame []b
 	who := q.identity()
 	switch {
 	case err != nil || p.Client == nil:
-		// The ledger entry can't be read, or no producer is known to have moved with this transactional id. So Handle must decide.
+		// The ledger entry can't be read, or it lists no producer that has come from the other cluster with this transactional id. So it is
+		// unknown which cluster has assigned the producer id, and the request must go through Handle.
 		return false
 	case who == *p.Client:
 		// This is the producer that has moved, and it still uses its producer id and epoch from the other cluster.
@@ -98,8 +99,8 @@ func (c *ProducerAdopter) hasLocalIdentity(hdr protocol.RequestHeader, frame []b
 		// the real id.
 		return false
 	}
-	// An outdated producer id and epoch belong to a predecessor of the moved producer, and that predecessor must be fenced. Any other
-	// producer id and epoch were assigned by this cluster.
+	// The request comes from neither the switched producer nor an alias. It may come from an older producer with the same transactional id,
+	// which must be fenced. Outdated detects that case. Any other producer id and epoch were assigned by this cluster.
 	return !p.Outdated(who)
 }
 
@@ -119,8 +120,8 @@ func (c *ProducerAdopter) mayHaveMoved(hdr protocol.RequestHeader, frame []byte)
 		// The cluster that the clients have left did not describe its transactional ids, so an unknown producer may come with this id.
 		return true
 	}
-	// Lockstep may already have taken the transactional id over for an unknown producer. That producer's id and epoch must then be replaced
-	// in every request.
+	// A producer that was unknown at the switch may have arrived since, and Lockstep may have got a new producer id and epoch for it. These
+	// must then replace the old ones in each of the producer's requests.
 	return c.atSwitch.RemoteUnknown && c.mayBeAdopted(id)
 }
 
@@ -129,8 +130,9 @@ func (c *ProducerAdopter) mayBeAdopted(id string) bool {
 	return a != nil || err != nil
 }
 
-// expectsUnknownProducer reports whether a producer may still come from a lost cluster with this transactional id, although the switch has
-// no entry for the producer.
+// expectsUnknownProducer reports whether a producer that Lockstep doesn't know of may still arrive with this transactional id. That is
+// possible for a limited time after a switch at which the old cluster's transactional ids could not be read, for example because that
+// cluster was lost.
 func (c *ProducerAdopter) expectsUnknownProducer(hdr protocol.RequestHeader, id string) bool {
 	_, taken := c.taken.Load(id)
 	return c.atSwitch.RemoteUnknown && !taken && c.isRecentTxnRequest(hdr)
@@ -156,9 +158,11 @@ func (c *ProducerAdopter) Handle(x virtual.Exchange) {
 	c.serve(x, q)
 }
 
-// lookUpID returns what the ledger has about a transactional id. In the first result, Client is the producer id and epoch that the moved
-// producer uses, or nil if they are unknown. Newest is the latest coordinator's entry for the id on any cluster. The second result is nil
-// until Lockstep has taken the id over for the moved producer.
+// lookUpID returns what the ledger has about a transactional id after a switch.
+//
+// In the first result, Client is the producer id and epoch with which a producer has come from the other cluster, or nil if they are
+// unknown. Newest describes the producer that had the id last, on either cluster. The second result holds the new producer id and epoch
+// that Lockstep has got for the producer on this cluster. It is nil until then.
 func (c *ProducerAdopter) lookUpID(id string) (txnnote.IDState, *txnnote.Adoption, error) {
 	p := c.atSwitch.IDs[id]
 	a, err := c.notes.Adoption(c.atSwitch, id)
@@ -175,8 +179,9 @@ func (c *ProducerAdopter) serve(x virtual.Exchange, q *txnRequest) {
 	case who.ID < 0:
 		c.Handler.Handle(x)
 	case err != nil:
-		// The ledger entry can't be read, so Lockstep may already have taken the transactional id over for this producer. A second takeover
-		// would fence the producer. Close the connection, because another instance may be able to serve the producer.
+		// The ledger entry can't be read, so it is unknown whether Lockstep has already sent InitProducerId on this producer's behalf.
+		// Sending it a second time would fence the producer. Close the connection, because another instance may be able to serve the
+		// producer.
 		x.Close(virtual.FaultViewStale, fmt.Errorf("transactional id %q: %w", q.TransactionalID, err))
 	case adopted != nil && who == adopted.Client:
 		lower := func(topic string, id [16]byte, partition int32) int32 {
@@ -215,15 +220,16 @@ func (c *ProducerAdopter) serve(x virtual.Exchange, q *txnRequest) {
 	}
 }
 
-// unknownProducer reports whether who is neither the producer that the switch expects to move, nor one of that producer's predecessors.
+// unknownProducer reports whether a producer id and epoch were unknown at the switch. They are known if they belong to the producer that
+// had the transactional id at the switch, or to an older producer with that id.
 func unknownProducer(p *txnnote.IDState, who txnnote.Identity) bool {
 	expected := p.Client != nil && who == *p.Client
 	return !expected && !p.Outdated(who)
 }
 
-// missedEpochBump reports whether a request with an old producer epoch comes from the moved producer itself. If not, it comes from a
-// predecessor, which must be fenced. The end of a transaction can raise the epoch without the producer learning of it. This happens if the
-// transaction has timed out, or if the response to the commit was lost.
+// missedEpochBump reports whether a producer's epoch is outdated only because the producer has not learnt of its new epoch. That happens if
+// a transaction has timed out, or if the response to a commit was lost, because the end of a transaction can raise the epoch. If the result
+// is false, a newer producer has taken the transactional id, and the request's producer must be fenced.
 func missedEpochBump(q *txnRequest, p txnnote.IDState) bool {
 	t := q.Txn
 	t.ProducerID = q.identity().WithoutAlias().ID
@@ -232,23 +238,25 @@ func missedEpochBump(q *txnRequest, p txnnote.IDState) bool {
 	}
 	switch {
 	case len(p.Next) > 0:
-		// Next has the sequence numbers that were written under the raised epoch. Only a successor can have used that epoch.
+		// p.Next is not empty, so batches were written with the newest epoch. The request's producer doesn't know that epoch, so a newer
+		// producer must have written them.
 		return false
 	case q.ProducerID != p.Client.ID:
 		// The request's producer id differs from the moved producer's, which a raised epoch doesn't explain.
 		return false
 	case p.Client.WithoutAlias() != txnnote.IdentityOf(p.Newest):
-		// The moved producer uses a different producer id or epoch than the other cluster's coordinator has stored. So the two epochs can't
-		// be compared.
+		// At the switch, the producer was using another producer id or epoch than the old cluster's coordinator had stored. So the
+		// request's epoch can't be compared with that coordinator's epoch.
 		return false
 	}
-	// The producer has missed the epoch bump if two conditions hold. The coordinator's entry belongs to this producer, and the state of its
-	// last transaction explains the higher epoch.
+	// p.Newest is the state of the transactional id at the old cluster's coordinator. The producer has missed the epoch bump if this state
+	// belongs to the producer, and if the end of its last transaction explains the higher epoch.
 	return producers.Handover{Remote: p.Newest}.TreatmentOf(t) == producers.Reinitialise
 }
 
-// aliasingExchange wraps an InitProducerId or EndTxn request after a switch, to rewrite the producer id in its response. The client gets an
-// alias if the real id could be confused with that of a producer from the other cluster ([txnnote.IDState.ClientIdentity]).
+// aliasingExchange wraps an InitProducerId or EndTxn request after a switch, to rewrite the producer id in its response. Both clusters
+// count producer ids from 0, so this cluster may issue an id that a producer from the other cluster still uses. The proxy couldn't tell the
+// two producers apart. In that case the client gets an alias, which is the id with a high bit set ([txnnote.IDState.ClientIdentity]).
 type aliasingExchange struct {
 	virtual.Exchange
 	virtual.Poster
@@ -270,8 +278,8 @@ func forwardAndReply(x virtual.Exchange) {
 	})
 }
 
-// Reply rewrites the producer id in the response, and sends the response to the client. body must have a single element, as it does with
-// the handlers of both APIs.
+// Reply sends an InitProducerId or EndTxn response to the client. It first replaces the producer id with an alias, if a producer from the
+// other cluster may be using the same id. body must have a single element, which is true of all handlers' responses to these two requests.
 func (s *aliasingExchange) Reply(body [][]byte) {
 	r := kmsg.ResponseForKey(s.Header().Key)
 	if err := protocol.DecodeBody(s.Header().Version, body[0], r); err != nil {

@@ -21,16 +21,18 @@ import (
 
 const (
 	adoptionPoll = 20 * time.Millisecond
-	// storeWait is how long this instance waits for another instance to store a moved producer's new producer id in the ledger. After that
-	// time, the producer may be treated as fenced.
+	// storeWait is how long this instance waits for another instance to store a producer's new producer id in the ledger after a switch. If
+	// the id doesn't appear in that time, this instance may conclude that a newer producer has the transactional id, and fence the waiting
+	// producer.
 	storeWait = 5 * time.Second
-	// adoptionTimeout bounds how long a moved producer's request waits for Lockstep to take its transactional id over. After that time the
-	// connection is closed, and the client sends the request again.
+	// adoptionTimeout bounds how long a transactional producer's request waits after a switch, while Lockstep gets a new producer id for
+	// the producer. After that time the connection is closed, and the client sends the request again.
 	adoptionTimeout = 10 * time.Second
 	// unknownTimeoutMillis is the transaction timeout for a producer whose own timeout is unknown. It is the brokers' default
 	// transaction.max.timeout.ms, because a short timeout would abort the producer's transactions.
 	unknownTimeoutMillis = 15 * 60 * 1000
-	// minTaggedTimeout is the shortest transaction timeout, in milliseconds, that taggedTimeout may shorten.
+	// minTaggedTimeout is the lowest transaction timeout, in milliseconds, that can mark an InitProducerId request as Lockstep's. Lockstep
+	// marks its requests by shortening the timeout to a number that ends in 97. Timeouts below this limit are left unchanged.
 	minTaggedTimeout = 997
 )
 
@@ -48,12 +50,13 @@ func takenByLockstep(h *producers.Holder) bool {
 	return h.TimeoutMillis == taggedTimeout(h.TimeoutMillis) && h.TimeoutMillis >= minTaggedTimeout
 }
 
-// startedOnThisCluster reports whether a producer has got its identity (producer id and epoch) from this cluster's coordinator. The proxy
-// may have given the producer an alias of its id, which WithoutAlias undoes.
+// startedOnThisCluster reports whether a producer has got its producer id and epoch from this cluster's coordinator, and not from the other
+// cluster. The proxy may have given the producer an alias of its id, which WithoutAlias undoes.
 //
-// It is not enough that the coordinator has the same identity, because both clusters count producer ids from 0. Another instance may just
-// have taken the transactional id over for a moved producer, and got that very identity. The proxy must lower such a producer's sequence
-// numbers, so that they begin at 0. Otherwise the broker would mistake a later batch for a duplicate.
+// It is not enough that the coordinator has the same id and epoch, because both clusters count producer ids from 0. Another instance may
+// just have sent InitProducerId on behalf of a producer from the other cluster, and got the same numbers by chance. The result must be
+// false then, so that the proxy shifts the producer's sequence numbers to begin at 0. Otherwise the broker would mistake a later batch for
+// a duplicate.
 func startedOnThisCluster(client txnnote.Identity, now *producers.Holder) bool {
 	return txnnote.IdentityOf(now) == client.WithoutAlias() && !takenByLockstep(now)
 }
@@ -67,15 +70,16 @@ type adoptionRequest struct {
 	q *txnRequest
 	p txnnote.IDState
 
-	unknown    bool // the switch has no entry for the producer, which may also have started on this cluster
+	// unknown is set if the producer was not known at the switch. It may have come from the other cluster, or have started on this one.
+	unknown    bool
 	missedBump bool // the producer's epoch was raised without its knowledge; see missedEpochBump
 	resumed    bool // the ledger has lost the producer id that Lockstep got for this producer earlier; see resume
 	timeout    int32
 	history    producers.TxnHistory // what the mirror has seen of the producer; see lookUpHistory
 }
 
-// beginAdoption starts to serve a request for whose producer Lockstep may have to take the transactional id over. Requests with the same
-// transactional id are served one at a time.
+// beginAdoption starts to serve a request of a transactional producer that may have come from the other cluster. If necessary, Lockstep
+// first adopts the producer, by sending InitProducerId on its behalf. Requests with the same transactional id are served one at a time.
 func (c *ProducerAdopter) beginAdoption(a *adoptionRequest) {
 	id := a.q.TransactionalID
 	if _, busy := c.adopting.LoadOrStore(id, true); busy {
@@ -123,12 +127,12 @@ func (a *adoptionRequest) queryCoordinator() {
 				a.x.After(adoptionPoll, a.queryCoordinator)
 			case a.serveIfAdopted():
 			case a.unknown && hidden:
-				// The switch has no entry for this producer, and the coordinator's entry can't be read. The producer may have started on
+				// The producer was not known at the switch, and its transactional id can't be described. The producer may have started on
 				// this cluster, so its request is forwarded unchanged.
 				a.skipAdoption()
 			case a.unknown && taken && startedOnThisCluster(*a.p.Client, now):
-				// The switch has no entry for this producer. Its producer id and epoch were assigned by this cluster's coordinator after
-				// the switch. So the producer has not moved, and its request is forwarded unchanged.
+				// The producer was not known at the switch. Its producer id and epoch were assigned by this cluster's coordinator after the
+				// switch. So the producer has not moved, and its request is forwarded unchanged.
 				a.skipAdoption()
 			case history.Fenced, a.unknown && !taken && a.p.Superseded(*a.p.Client):
 				a.q.respond(a.x, kerr.InvalidProducerEpoch.Code)
@@ -143,8 +147,9 @@ func (a *adoptionRequest) queryCoordinator() {
 	})
 }
 
-// lookUpHistory returns what the mirror has seen of the producer on the lost cluster. The history is empty if this cluster may have
-// assigned the producer id. Both clusters count producer ids from 0, so the history could then describe a different producer.
+// lookUpHistory returns what the mirror has seen of the producer's transactions on the lost cluster. If this cluster may have assigned the
+// producer id, lookUpHistory skips the look-up and returns an empty history. Both clusters count producer ids from 0, so the look-up could
+// find a different producer with the same id.
 func (a *adoptionRequest) lookUpHistory() (_ producers.TxnHistory, ok bool) {
 	old := a.p.Client.WithoutAlias()
 	switch {
@@ -156,8 +161,8 @@ func (a *adoptionRequest) lookUpHistory() (_ producers.TxnHistory, ok bool) {
 	return a.TxnHistory(producers.Txn{TransactionalID: a.q.TransactionalID, ProducerID: old.ID, Epoch: old.Epoch, OwnEpoch: a.q.OwnEpoch})
 }
 
-// adopt takes the transactional id over for the moved producer, and then serves the request. The parameter now is the coordinator's present
-// entry for the id.
+// adopt gets a new producer id and epoch for a producer that has come from the other cluster, and then serves the request. Its argument is
+// the present state of the transactional id at this cluster's coordinator.
 func (a *adoptionRequest) adopt(now *producers.Holder) {
 	switch {
 	case a.p.MustAbort:
@@ -169,8 +174,8 @@ func (a *adoptionRequest) adopt(now *producers.Holder) {
 	}
 }
 
-// serveIfAdopted serves the request if the ledger meanwhile shows that Lockstep has taken the transactional id over. It reports whether it
-// has served the request.
+// serveIfAdopted checks whether the ledger has a new producer id for this producer by now. Another instance may have stored one while the
+// request was waiting. If so, serveIfAdopted serves the request and returns true.
 func (a *adoptionRequest) serveIfAdopted() bool {
 	found := a.mayBeAdopted(a.q.TransactionalID)
 	if found {
@@ -184,9 +189,12 @@ func (a *adoptionRequest) skipAdoption() {
 	a.serve(a.x, a.q)
 }
 
-// awaitAdoption is called when somebody has taken the transactional id over: either Lockstep for this producer, or a successor. If Lockstep
-// has, the ledger gets an entry about it, called the adoption, and awaitAdoption waits for that entry. The entry is stored before the first
-// transaction begins. So if a transaction has begun, awaitAdoption only reads the ledger to its end.
+// awaitAdoption is called when somebody has initialised the transactional id on this cluster since the switch. That was either a Lockstep
+// instance on behalf of this producer, or a newer producer. Only an instance stores the new producer id in the ledger, so awaitAdoption
+// waits for such a ledger entry.
+//
+// An instance stores the entry before the producer's first transaction begins. So if a transaction has begun, no entry is still to come,
+// and awaitAdoption only waits until it has read the ledger to its end.
 func (a *adoptionRequest) awaitAdoption(now *producers.Holder) {
 	after := time.Now()
 	if a.unused(now) {
@@ -204,15 +212,18 @@ func (a *adoptionRequest) awaitAdoption(now *producers.Holder) {
 	poll()
 }
 
-// decideAfterWait serves the request once awaitAdoption has finished waiting. current is the ledger, read to its end. If current doesn't
-// show that Lockstep has taken the transactional id over, no instance is about to store such an entry.
+// decideAfterWait serves the request after awaitAdoption has waited for an instance to store the producer's new producer id in the ledger.
+// current is the ledger, read to its end after that wait. So if current lacks the producer id, decideAfterWait assumes that it will never
+// be stored.
 func (a *adoptionRequest) decideAfterWait(current ledger.SyncedView, now *producers.Holder) {
 	switch found, err := a.notes.In(current).Adoption(a.atSwitch, a.q.TransactionalID); {
 	case found != nil || err != nil:
 		a.serve(a.x, a.q)
 	case a.abandoned(now):
 		a.adopt(now)
-	case takenByLockstep(now): // The transaction timeout is Lockstep's. A successor would have set its own.
+	case takenByLockstep(now):
+		// The coordinator has the special transaction timeout that marks Lockstep's InitProducerId requests. So no newer producer has
+		// initialised the transactional id since.
 		a.resume(now)
 	case a.unknown:
 		a.skipAdoption()
@@ -232,8 +243,9 @@ func (a *adoptionRequest) unused(now *producers.Holder) bool {
 	return a.p.Local != nil && now.StartMillis == a.p.Local.StartMillis
 }
 
-// abandoned reports whether Lockstep has taken the transactional id over, and no producer has used the id since. The caller must know that
-// no instance is about to store that takeover in the ledger.
+// abandoned reports whether Lockstep has sent InitProducerId for the transactional id on a producer's behalf, and no transaction has begun
+// since. That is also true while another instance is still storing the new producer id in the ledger. The caller must rule that case out,
+// as awaitAdoption does by waiting.
 func (a *adoptionRequest) abandoned(now *producers.Holder) bool {
 	return a.unused(now) && takenByLockstep(now)
 }
@@ -251,9 +263,11 @@ func (a *adoptionRequest) isRepeatedEndTxn() bool {
 	return state == "PrepareAbort" || state == "CompleteAbort"
 }
 
-// takeOverID gets a producer id and epoch from this cluster for the moved producer, and stores them in the ledger. The parameter now is the
-// coordinator's present entry for the transactional id. The InitProducerId request carries that entry's producer id and epoch, or an unused
-// producer id if there is no entry. So the coordinator refuses the request if a successor has come first
+// takeOverID sends InitProducerId on behalf of a producer that has come from the other cluster, and stores the new producer id and epoch in
+// the ledger. Its first argument is the state of the transactional id, as just read from this cluster's coordinator.
+//
+// The request carries the producer id and epoch from that state, or an unused producer id if the state is nil. If a newer producer
+// initialises the transactional id in the meantime, these numbers no longer match. The coordinator then refuses the request
 // (TransactionCoordinator.prepareInitProducerIdTransit).
 func (a *adoptionRequest) takeOverID(now *producers.Holder, done, refused func()) {
 	expected := txnnote.Identity{ID: math.MaxInt64}
@@ -274,12 +288,14 @@ func (a *adoptionRequest) init(expected txnnote.Identity, done, refused func()) 
 	failed := func(err error) {
 		switch {
 		case errors.Is(err, kerr.InvalidProducerIDMapping) && expected.ID == math.MaxInt64:
-			// Apache Kafka doesn't return this error for an unused producer id, but other brokers may.
+			// The request carried MaxInt64, a producer id that nobody uses. Apache Kafka doesn't return this error for such an id, but
+			// other brokers may. Try again without a producer id.
 			a.init(txnnote.Identity{ID: -1, Epoch: -1}, done, refused)
 		case errors.Is(err, kerr.InvalidTransactionTimeout) && a.timeout > 1000:
 			a.timeout = taggedTimeout(a.timeout / 4 * 3)
 			a.init(expected, done, refused)
-		// After INVALID_PRODUCER_EPOCH and PRODUCER_FENCED, the next try finds out who has taken the transactional id first.
+		// INVALID_PRODUCER_EPOCH and PRODUCER_FENCED mean that somebody else has just initialised the transactional id. The next try finds
+		// out who that was.
 		case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.ProducerFenced),
 			errors.Is(err, kerr.ConcurrentTransactions), kerr.IsRetriable(err):
 			a.x.After(adoptionPoll, a.nextTry(done, refused))
@@ -304,9 +320,10 @@ func (a *adoptionRequest) init(expected txnnote.Identity, done, refused func()) 
 		case key != protocol.KeyProduce && key != protocol.KeyTxnOffsetCommit:
 			a.q.respond(a.x, r.ErrorCode) // the client then looks its coordinator up again
 		default:
-			// With KIP-890, a transaction can begin at any broker, so this broker need not be the coordinator. The client's login can't be
-			// used at another broker, so Lockstep sends the request with its own login. This is safe, because a broker authorises a request
-			// before it returns NOT_COORDINATOR. So the client is known to have the right (W14).
+			// This broker is not the coordinator. With KIP-890, a transaction can begin with a request to any broker. The client's login is
+			// valid only on the connection to this broker, so Lockstep sends InitProducerId to the coordinator with its own login.
+			//
+			// The client gains no right by this (W14). A broker checks the right to the transactional id before it returns NOT_COORDINATOR.
 			a.runOffLoop(func(ctx context.Context) func() {
 				own := *req
 				r, err := own.RequestWith(ctx, a.thisCluster.coordinators.Client())
@@ -323,8 +340,8 @@ func (a *adoptionRequest) init(expected txnnote.Identity, done, refused func()) 
 	})
 }
 
-// nextTry returns a function that tries again to take the transactional id over. The function reads the coordinator's entry anew, because
-// the coordinator may have raised the epoch to end a leftover transaction.
+// nextTry returns a function that tries again to get a new producer id on the producer's behalf. The function first describes the
+// transactional id anew, because the coordinator may have raised the epoch to end a leftover transaction.
 func (a *adoptionRequest) nextTry(done, refused func()) func() {
 	if !a.p.MustAbort {
 		return a.queryCoordinator
@@ -363,14 +380,16 @@ func (a *adoptionRequest) takenBySuccessor(now *producers.Holder) bool {
 		// in the ledger (W23).
 		return false
 	case a.resumed && takenByLockstep(now):
-		// Lockstep has taken the id for this very producer, and the ledger has lost the entry about that takeover (W33).
+		// Lockstep itself has initialised the id, on behalf of the producer that sent this request. The ledger entry about that is missing,
+		// for example because the ledger was restored from an old export (W33).
 		return false
 	}
 	return true
 }
 
-// storeAdoption writes the producer's old and new producer id and epoch to the ledger. It goes on even if the client's request ends,
-// because without this ledger entry the producer would be treated as fenced.
+// storeAdoption writes a ledger entry that maps the producer id and epoch from the other cluster to those that this cluster has issued. It
+// goes on even if the client's request ends. Without the entry, the proxy could assume that a newer producer has initialised the
+// transactional id, and fence this producer.
 func (a *adoptionRequest) storeAdoption(ctx context.Context, r *kmsg.InitProducerIDResponse) {
 	id := a.q.TransactionalID
 	a.storing.Store(id, true)

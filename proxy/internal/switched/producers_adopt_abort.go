@@ -11,13 +11,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// This file serves a producer that has moved to this cluster and can't go on with its transaction. Lockstep takes the producer's
-// transactional id over on this cluster, and stores the new producer id and epoch in the ledger. They are always stored before the response
-// is sent. Otherwise a producer that misses the response would be mistaken for its own predecessor (W33).
+// This file serves a producer that has moved to this cluster and can't go on with its transaction. Lockstep sends InitProducerId on the
+// producer's behalf, and stores the new producer id and epoch in the ledger before it responds.
+//
+// That order matters if the producer misses the response, and retries with its old id and epoch. Without the ledger entry, the proxy would
+// assume that a newer producer has the transactional id, and fence the producer (W33).
 
-// abort makes the producer abort its transaction. If adopt is true, the front gets a new producer id on the producer's behalf when the
-// producer aborts. The front can't rely on the client for this. Without KIP-890, clients differ in the errors after which they request a
-// new producer id, and some never request one.
+// abort makes the producer abort its transaction. Afterwards the producer needs a producer id from this cluster. If adopt is true, the
+// front requests that id on the producer's behalf when the producer aborts. Without KIP-890, the front can't reliably make a client request
+// the id itself: each library does so after different errors, and some never do.
 func (a *adoptionRequest) abort(adopt bool) {
 	x := a.x
 	key := x.Header().Key
@@ -33,8 +35,8 @@ func (a *adoptionRequest) abort(adopt bool) {
 		a.q.respond(x, kerr.TransactionAbortable.Code) // clients that don't know this error code abort too
 		return
 	case end != nil && !end.Commit && a.abortsCommittedTxn():
-		// The producer aborts (end is its EndTxn), but the lost cluster has committed the transaction already. If the abort succeeded,
-		// the application would write the same records again.
+		// The producer wants to abort, but the mirror has seen the transaction committed on the old cluster before that cluster was lost.
+		// If the abort succeeded, the application would write the same records again.
 		a.q.respond(x, kerr.InvalidProducerIDMapping.Code)
 		return
 	case key == protocol.KeyInitProducerID, end != nil && !end.Commit && a.q.OwnEpoch:
@@ -51,32 +53,34 @@ func (a *adoptionRequest) abort(adopt bool) {
 	initsOrEnds := key == protocol.KeyInitProducerID || key == protocol.KeyEndTxn
 	switch {
 	case !a.q.rewriteIdentity(x, old, nil):
-	case !a.unknown, // the switch has an entry for the producer
-		// this cluster's coordinator might mistake the producer for one of its own
+	case !a.unknown, // the producer was known at the switch
+		// This cluster's coordinator has the same producer id for the transactional id, possibly by chance. It might accept the request if
+		// it were forwarded.
 		a.p.Local != nil && a.p.Local.ProducerID == old.ID,
 		a.p.Newest != nil && a.p.Newest.ProducerID == old.ID: // the producer has raised its epoch on the other cluster
 		a.serveMoved(x, a.q, a.handover(a.q.TransactionalID))
 	case key == protocol.KeyProduce:
 		a.q.respond(x, kerr.InvalidProducerIDMapping.Code)
 	case !adopt && a.p.Local != nil && initsOrEnds:
-		// The switch has no entry for this producer. But the coordinator still has an entry for the transactional id (p.Local), from the
-		// clients' earlier time on this cluster. The coordinator may mistake that entry for a successor, and fence the producer.
-		// falseFenceExchange catches this error, and treats the producer as moved.
+		// The producer was not known at the switch. The coordinator still remembers a producer with this transactional id (p.Local), from
+		// when the clients last used this cluster. It may take that old producer for the newer of the two, and respond with a fencing
+		// error. falseFenceExchange catches such a response, and serves the producer as one that has come from the other cluster.
 		a.Handler.Handle(&falseFenceExchange{Exchange: x, Poster: x.(virtual.Poster), a: a})
-	default: // the inner handler may know more about the producer from the mirror
+	default: // Leave the request to the wrapped handler, which may be able to look the producer up in what was mirrored.
 		a.Handler.Handle(x)
 	}
 }
 
-// abortsCommittedTxn reports whether the producer aborts a transaction that the mirror has seen committed on the lost cluster. The producer
-// epoch identifies the transaction only with KIP-890 (OwnEpoch). If a.resumed is set, the producer has worked on this cluster since the
-// switch, so it aborts a later transaction.
+// abortsCommittedTxn reports whether the producer is aborting a transaction that the mirror has seen committed on the lost cluster. The
+// result is false without KIP-890, because only with KIP-890 does the producer epoch identify a transaction. It is also false if the
+// producer has worked on this cluster since the switch (a.resumed), because the abort then concerns a transaction of this cluster.
 func (a *adoptionRequest) abortsCommittedTxn() bool {
 	return a.q.OwnEpoch && a.history.Outcome == producers.Committed && !a.resumed
 }
 
-// renewIdentity serves a moved producer's request for a new producer id and epoch. Lockstep first takes the transactional id over, and
-// forwards the request with the producer id and epoch from that takeover. This lets the coordinator recognise a retry of the request.
+// renewIdentity serves a request for a new producer id and epoch, from a producer that has come from the other cluster. Lockstep first
+// sends InitProducerId itself, and then forwards the producer's request with the id and epoch that it got. The coordinator needs an id and
+// epoch of its own in the request to recognise a retry.
 func (a *adoptionRequest) renewIdentity() {
 	a.nextTry(func() { a.serve(a.x, a.q) }, func() {
 		if !a.serveIfAdopted() {
@@ -85,16 +89,18 @@ func (a *adoptionRequest) renewIdentity() {
 	})()
 }
 
-// abortAdopted responds to the abort of a moved KIP-890 producer whose transactional id Lockstep has already taken over. The producer has
-// no transaction on this cluster, and expects its next producer id and epoch in the response.
+// abortAdopted responds to an EndTxn with which a KIP-890 producer aborts a transaction from the other cluster. Lockstep has already sent
+// InitProducerId on this cluster on the producer's behalf. This cluster has no transaction to abort, but the producer expects its next
+// producer id and epoch in the response.
 func (c *ProducerAdopter) abortAdopted(x virtual.Exchange, q *kmsg.EndTxnRequest, p txnnote.IDState) {
 	virtual.AbortWithNewID(x, q, timeoutOf(p), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 		virtual.SendRequest(x, next, done)
 	})
 }
 
-// adoptOnAbortExchange wraps the EndTxn request with which a moved producer aborts its transaction. It delays a successful response until
-// Lockstep has got a producer id for that producer on the new cluster.
+// adoptOnAbortExchange wraps the EndTxn request with which a producer aborts its transaction after a switch. It delays a successful
+// response until Lockstep has got a producer id for that producer on the new cluster. The producer needs that id for its next transaction,
+// and might never request one itself.
 type adoptOnAbortExchange struct {
 	virtual.Exchange
 	virtual.Poster
@@ -114,12 +120,13 @@ func (w *adoptOnAbortExchange) Reply(body [][]byte) {
 	}
 }
 
-// falseFenceExchange wraps a request of a transactional producer that may have moved to this cluster unnoticed by the switch. If the
-// response fences the producer, the wrapper discards the response and treats the producer as moved.
+// falseFenceExchange wraps a request of a transactional producer that was not known at the switch, but may have come from the other
+// cluster. If the response fences the producer, the wrapper discards the response. It then serves the request as for a producer that is
+// known to have come from the other cluster.
 //
-// Such a fencing is false, because nobody has taken the transactional id since the switch. The coordinator still has a producer from the
-// clients' earlier time on this cluster, and mistakes it for a successor. The mirror may have seen too few of the moved producer's batches
-// to correct that mistake.
+// Such a fencing is false, because nobody has taken the transactional id since the switch. The coordinator still remembers a producer from
+// when the clients last used this cluster, and takes it for the newer of the two. The proxy can't always correct that from the producer's
+// mirrored batches, because there may be too few of them.
 type falseFenceExchange struct {
 	virtual.Exchange
 	virtual.Poster
@@ -145,9 +152,9 @@ func (s *falseFenceExchange) Reply(body [][]byte) {
 	s.a.serveMoved(s.Exchange, s.a.q, s.a.handover(s.a.q.TransactionalID))
 }
 
-// resume serves a moved producer after the ledger has lost the producer id that Lockstep got for it. That can happen after an import from
-// an old export. The stored sequence numbers may be lost too. So the producer must abort, and Lockstep takes its transactional id over
-// again. The parameter now has the producer id and epoch with which the producer has worked on this cluster.
+// resume serves a producer for which Lockstep got a new producer id after a switch, if that id is no longer in the ledger. That can happen
+// if the ledger was restored from an old export. The stored sequence numbers may be lost too. So the producer must abort, and Lockstep gets
+// another producer id for it. The argument holds the producer id and epoch with which the producer has worked on this cluster.
 func (a *adoptionRequest) resume(now *producers.Holder) {
 	a.p.MustAbort = true
 	a.resumed = true
@@ -171,7 +178,8 @@ func (a *adoptionRequest) resume(now *producers.Holder) {
 		}
 		return
 	case *kmsg.TxnOffsetCommitRequest:
-		// If this request succeeded, the producer's next commit could be mistaken for a retry of its last commit.
+		// Fail this offset commit. If it succeeded, the producer would go on to commit its transaction. The case above could mistake that
+		// EndTxn for a retry of the previous transaction's commit.
 		a.q.respond(a.x, kerr.InvalidProducerIDMapping.Code)
 		return
 	}

@@ -53,8 +53,9 @@ func (c Coordinators) describe(ctx context.Context, ids ...string) (map[string]*
 	return found, nil
 }
 
-// TxnIDSnapshot lists which producer had each transactional id of one cluster at a switch. It is read while the front's clients can't take
-// an id over. The proxy uses it to recognise the producers that have moved.
+// TxnIDSnapshot lists which producer had each transactional id of one cluster at a switch. The proxy uses it to recognise the producers
+// that have moved. The snapshot is taken while the front doesn't lead its clients to that cluster, so none of them can initialise an id
+// there in the meantime.
 type TxnIDSnapshot struct {
 	coordinators Coordinators
 	done         atomic.Bool

@@ -17,8 +17,8 @@ import (
 )
 
 // TxnAborter is the request handler that makes each transactional producer abort once after a switch. The producer then gets a new producer
-// id and goes on (W5). The handler responds to a moved producer's requests until the producer has registered its transactional id on the
-// new cluster. It passes all other requests to the inner handler.
+// id and goes on (W5). Until the producer has that id, the handler responds in the broker's place, mostly with errors that cause the abort.
+// It passes all other requests to the handler that it wraps.
 type TxnAborter struct {
 	Handler
 	thisCluster, otherCluster *TxnIDSnapshot
@@ -26,8 +26,9 @@ type TxnAborter struct {
 	taken                     sync.Map // transactional ids whose requests now go straight to the inner handler
 }
 
-// NewTxnAborter wraps inner, the handler of the cluster to which the clients move. otherCluster is nil if the cluster that they leave is
-// lost.
+// NewTxnAborter returns a handler that makes each transactional producer abort once after a switch, and passes all other requests to inner.
+// The two snapshots list the transactional ids of the cluster that the clients move to, and of the cluster that they leave. The second
+// snapshot is nil if its cluster is lost.
 func NewTxnAborter(inner Handler, thisCluster, otherCluster *TxnIDSnapshot) *TxnAborter {
 	return &TxnAborter{Handler: inner, thisCluster: thisCluster, otherCluster: otherCluster, since: time.Now()}
 }
@@ -38,8 +39,8 @@ func (t *TxnAborter) isRecentTxnRequest(hdr protocol.RequestHeader) bool {
 	return transactional(hdr) && time.Since(t.since) < producers.Retention
 }
 
-// Intercepts reports true for requests of transactions for a limited time after the switch, and for the requests that the inner handler
-// intercepts.
+// Intercepts reports whether the aborter must see a request. That is true for transactional requests until a limited time after the switch.
+// It is always true for the requests that the wrapped handler intercepts.
 func (t *TxnAborter) Intercepts(hdr protocol.RequestHeader) bool {
 	return t.isRecentTxnRequest(hdr) || t.Handler.Intercepts(hdr)
 }
@@ -62,11 +63,11 @@ func (t *TxnAborter) undecided(hdr protocol.RequestHeader, frame []byte) bool {
 	o := t.handover(id)
 	switch {
 	case taken:
-		// A producer has taken the id on this cluster since the switch, or Lockstep may not describe the id. Its requests are left to the
-		// coordinator.
+		// Either a producer has initialised the transactional id on this cluster since the switch, or Lockstep lacks the right to describe
+		// the id. In both cases, requests with this id are left to the coordinator.
 		return false
 	case !t.thisCluster.known():
-		// This cluster has not described its transactional ids, so a moved producer can't be recognised.
+		// The query for this cluster's transactional ids failed at the switch. So a producer from the other cluster can't be recognised.
 		return false
 	}
 	// If neither cluster knew the id at the switch, no producer is known to have moved with it.
@@ -115,8 +116,9 @@ func (t *TxnAborter) authorise(x virtual.Exchange, q *txnRequest, allowed func()
 	})
 }
 
-// decide serves a request whose producer may have moved. It first checks at the coordinator whether the transactional id has been taken
-// since the switch, which may have happened through another instance.
+// decide either passes a request on, fences its producer, or serves the producer as one that has come from the other cluster. It first
+// checks at the coordinator whether a producer has initialised the transactional id since the switch, possibly through another instance. In
+// that case the request is passed on.
 func (t *TxnAborter) decide(x virtual.Exchange, q *txnRequest) {
 	id := q.TransactionalID
 	o := t.handover(id)
@@ -140,7 +142,7 @@ func (t *TxnAborter) decide(x virtual.Exchange, q *txnRequest) {
 	})
 }
 
-// serveMoved responds to a moved producer that has no producer id from this cluster yet.
+// serveMoved responds to a producer that has come from the other cluster, and has no producer id from this cluster yet.
 func (t *TxnAborter) serveMoved(x virtual.Exchange, q *txnRequest, o producers.Handover) {
 	switch r := q.decoded.(type) {
 	case *kmsg.InitProducerIDRequest:
@@ -153,8 +155,9 @@ func (t *TxnAborter) serveMoved(x virtual.Exchange, q *txnRequest, o producers.H
 		t.endMovedTxn(x, q, r, o)
 		return
 	case *kmsg.TxnOffsetCommitRequest:
-		// Respond with success. Without KIP-890, no error in this response makes a client request a new producer id, so an error would make
-		// the client abort twice. The offsets take effect only with the commit, which endMovedTxn refuses.
+		// Respond with success, and let the transaction fail at its commit, which endMovedTxn refuses. The offsets then never take effect.
+		// An error at this point would make a client without KIP-890 abort but keep its old producer id, so it would have to abort a second
+		// time.
 		if r.Version < epochPerTxnVersion && o.Uncommitted(q.Txn) && !moved.ReplacesProducer(x.Header()) {
 			q.respond(x, 0)
 			return
@@ -167,8 +170,9 @@ func (t *TxnAborter) serveMoved(x virtual.Exchange, q *txnRequest, o producers.H
 func (t *TxnAborter) endMovedTxn(x virtual.Exchange, q *txnRequest, r *kmsg.EndTxnRequest, o producers.Handover) {
 	switch {
 	case r.Commit && !o.Uncommitted(q.Txn):
-		// Only the mirror knows whether the transaction's records have reached this cluster. The inner handler checks that when the
-		// coordinator rejects the producer id, so replace the id with one that the coordinator will reject.
+		// The other cluster may have committed the transaction, so the response depends on whether its records were mirrored. The wrapped
+		// handler looks that up, but only after the coordinator has rejected the producer id. So replace the id with one that the
+		// coordinator will reject.
 		r.ProducerID = producers.DisguiseID(r.ProducerID)
 		body := x.Frame()[x.Header().HeaderLen:]
 		changed := r.AppendTo(nil)
@@ -183,7 +187,9 @@ func (t *TxnAborter) endMovedTxn(x virtual.Exchange, q *txnRequest, r *kmsg.EndT
 	case r.Commit:
 		q.respond(x, kerr.UnknownProducerID.Code)
 	case !q.OwnEpoch:
-		q.respond(x, 0) // without KIP-890, a client requests its next producer id itself
+		// Confirm the abort. The producer still needs a producer id from this cluster, but without KIP-890 it requests that id separately,
+		// with InitProducerId.
+		q.respond(x, 0)
 	default:
 		virtual.AbortWithNewID(x, r, o.TimeoutMillis(), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 			next.ProducerID = -1

@@ -100,8 +100,9 @@ func (q *txnRequest) readProduce(version int16, body []byte) error {
 	return nil
 }
 
-// respond sends the client a response with one error code for the whole request. INVALID_PRODUCER_ID_MAPPING is replaced with the error
-// that makes this client abort, just as in a broker's response.
+// respond sends the client a response with one error code for the whole request. INVALID_PRODUCER_ID_MAPPING is fatal to many clients. For
+// these clients, respond replaces it with an error that only aborts the transaction. The proxy makes the same replacement in the brokers'
+// responses.
 func (q *txnRequest) respond(x virtual.Exchange, code int16) {
 	body := q.responseBody(code)
 	if edit := moved.TransactionErrors(x.Header()); edit != nil {

@@ -57,8 +57,9 @@ func (r *ReturnHandler) replaceProducerIDs(version int16, body []byte) {
 	}
 }
 
-// needsOrdering returns the decoded Produce request if the broker may not have seen one of its producers under the new producer id yet.
-// Otherwise it returns nil. For such a producer, the broker can't notice that one batch has overtaken another (W17).
+// needsOrdering returns the decoded Produce request if the proxy must check the order of its batches, and otherwise nil. When clients move
+// back to the source, the proxy gives each idempotent producer a new producer id. Until the broker has written a batch with that id, it
+// accepts any sequence number. So it can't notice that one batch has overtaken another (W17).
 func (r *ReturnHandler) needsOrdering(hdr protocol.RequestHeader, frame []byte) *protocol.ProduceRequest {
 	if hdr.Key != protocol.KeyProduce || r.epochShift == 0 || !r.ClientsMovedWithin(producers.Retention) {
 		return nil
@@ -74,13 +75,15 @@ func (r *ReturnHandler) needsOrdering(hdr protocol.RequestHeader, frame []byte) 
 	return nil
 }
 
-// NeedsHandler reports true only for an idempotent producer's first batches after its return to the source. All other requests are edited
-// while they are forwarded.
+// NeedsHandler reports whether a request must be passed to Handle. That is true only for an idempotent producer's first batches after the
+// clients have moved back to the source, because the broker can't check the order of these batches. For all other requests, EditRequest is
+// enough.
 func (r *ReturnHandler) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
 	return r.needsOrdering(hdr, frame) != nil
 }
 
-// Handle keeps a producer's first batches in order, and forwards all other requests.
+// Handle keeps an idempotent producer's first batches in order after the clients have moved back to the source. The producer has a new
+// producer id then, so the broker would accept a batch that has overtaken an earlier one. Handle forwards all other requests.
 func (r *ReturnHandler) Handle(x virtual.Exchange) {
 	q := r.needsOrdering(x.Header(), x.Frame())
 	if q == nil {
@@ -117,7 +120,9 @@ func (r *ReturnHandler) Handle(x virtual.Exchange) {
 	})
 }
 
-// completeResponse remembers which producers' batches the broker has written, and adds the refused partitions to the broker's response.
+// completeResponse processes the broker's response to a Produce request, and remembers which producers' batches were written. Handle may
+// have removed batches from the request, because they could have overtaken earlier ones. completeResponse adds the errors for these batches
+// to the response.
 func (r *ReturnHandler) completeResponse(
 	q *protocol.ProduceRequest,
 	sent map[producers.PartitionProducer]producers.PartitionProducer,

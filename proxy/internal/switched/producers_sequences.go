@@ -15,9 +15,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A broker expects a producer's new epoch to begin with sequence number 0, so the proxy subtracts an amount from a moved producer's
-// sequence numbers. The amount is unknown if the producer's old cluster is lost, or if its batches have failed. The proxy then uses the
-// base sequence of the producer's first batch to each partition. It stores that number in the ledger before the broker gets the batch.
+// After a switch, Lockstep gets a new producer id and epoch for a transactional producer. The broker then expects sequence numbers from 0,
+// but the producer goes on counting. So for each partition, the proxy subtracts the sequence number that the producer had reached at the
+// switch.
+//
+// That number is unknown if the old cluster is lost, or if batches of the producer have failed. The proxy then uses the base sequence of
+// the producer's first batch to the partition. It stores that number in the ledger before the broker gets the batch.
 
 func (c *ProducerAdopter) topicOf(name string, id [16]byte) string {
 	if name != "" {
@@ -28,9 +31,9 @@ func (c *ProducerAdopter) topicOf(name string, id [16]byte) string {
 	return cmp.Or(own, alias)
 }
 
-// sequenceShift returns the amount that the proxy subtracts from a moved producer's sequence numbers in a partition. known is false if the
-// amount must still be learnt from the producer's first batch. That can apply even to a topic that is not in this ledger. The producer may
-// have written to such a topic on the other cluster, although the topic was not mirrored.
+// sequenceShift returns the amount that the proxy subtracts from a producer's sequence numbers in a partition after a switch, so that they
+// begin at 0. known is false if the amount must still be learnt from the producer's first batch. Topics that are not mirrored are no
+// exception, because the producer may have written to them on the other cluster too.
 func (c *ProducerAdopter) sequenceShift(
 	notes txnnote.Store,
 	id string,
@@ -45,8 +48,9 @@ func (c *ProducerAdopter) sequenceShift(
 	return notes.FirstSequence(c.atSwitch, id, topic, partition)
 }
 
-// firstSequences returns the base sequences of a Produce request's batches. It covers only the partitions for which sequenceShift doesn't
-// know yet how much to subtract from the producer's sequence numbers.
+// firstSequences returns the base sequences of those batches in a Produce request that are the producer's first to their partitions since
+// the switch. The proxy subtracts these numbers from the producer's batches, because the broker expects sequence numbers from 0. Partitions
+// for which the amount to subtract is already known are left out.
 func (c *ProducerAdopter) firstSequences(notes txnnote.Store, q *txnRequest, p txnnote.IDState) txnnote.Sequences {
 	if !p.Partial {
 		return nil
@@ -64,7 +68,9 @@ func (c *ProducerAdopter) firstSequences(notes txnnote.Store, q *txnRequest, p t
 	return first
 }
 
-// storeFirstSequences stores the base sequences of a producer's first batches in the ledger, and then serves the Produce request.
+// storeFirstSequences stores in the ledger the base sequence of a producer's first batch to each partition since the switch, and then
+// serves the Produce request. Every instance subtracts that number from the producer's batches, because the broker expects sequence numbers
+// from 0.
 func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest, p txnnote.IDState) {
 	id := q.TransactionalID
 	began := time.Now()
@@ -73,8 +79,9 @@ func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest,
 	})
 	var poll func()
 	poll = func() {
-		// Read the ledger to its end, because another instance may have stored the sequence number of an earlier batch. If both batches
-		// were lowered to 0, the broker would mistake this one for a duplicate.
+		// The proxy shifts a producer's sequence numbers so that its first batch has sequence 0. Read the ledger to its end, because
+		// another instance may already have stored an earlier batch as the first. If this batch got sequence 0 too, the broker would
+		// mistake it for a duplicate.
 		now, read := c.notes.View.SyncedSince(began)
 		if !read {
 			x.After(adoptionPoll, poll)
@@ -92,8 +99,8 @@ func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest,
 			}
 		})
 	}
-	// Check that the client may write with this transactional id. No producer has the probe's producer id, so the probe has no other
-	// effect.
+	// Before anything is stored in the ledger, test whether the client has the right to write with this transactional id. The test is an
+	// EndTxn with a producer id that nobody has, so it changes nothing.
 	probe := &kmsg.EndTxnRequest{Version: 1, TransactionalID: id, ProducerID: math.MaxInt64}
 	virtual.SendRequest(x, probe, func(r *kmsg.EndTxnResponse) {
 		if r.ErrorCode == kerr.TransactionalIDAuthorizationFailed.Code {

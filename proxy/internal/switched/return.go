@@ -14,8 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// Handler inspects, rewrites or serves Kafka requests and responses for the cluster that a client's connection leads to. The proxy calls it
-// for each connection's requests. [virtual.Handlers] documents the methods.
+// Handler is the part of the proxy that adapts requests and responses to one cluster, for example by translating offsets or leader epochs.
+// For each client request, the proxy calls the Handler of the cluster that the client is connected to. [virtual.Handlers] documents the
+// methods.
 type Handler interface {
 	Intercepts(hdr protocol.RequestHeader) bool
 	NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool
@@ -40,8 +41,9 @@ type ReturnHandler struct {
 
 var _ Handler = (*ReturnHandler)(nil)
 
-// NewReturnHandler returns the handler for one period that the clients spend on the source. epochShift is added to the source's leader
-// epochs. justReturned says that the clients are coming back right now.
+// NewReturnHandler returns the handler for clients that have moved back from the destination to the source. It is used until they move
+// again. Clients ignore leader epochs below those that they have seen on the destination, so the handler adds epochShift to the source's
+// epochs. justReturned says that the clients are moving back right now.
 func NewReturnHandler(epochShift int32, justReturned bool, members moved.Members) *ReturnHandler {
 	r := &ReturnHandler{epochShift: epochShift, members: members}
 	if justReturned {
@@ -56,16 +58,20 @@ func (r *ReturnHandler) ClientsMovedWithin(d time.Duration) bool { return time.S
 // Intercepts reports whether EditRequest must be called for a request.
 func (r *ReturnHandler) Intercepts(hdr protocol.RequestHeader) bool {
 	if r.epochShift > 0 && (hdr.Key == protocol.KeyProduce || protocol.HasRequestEpochs(hdr.Key, hdr.Version)) {
-		// Clients see leader epochs that are higher by epochShift. The broker would refuse these epochs as unknown, so they must be lowered
-		// again (W11). An idempotent producer needs a new producer id, because the broker still expects the sequence numbers from before
-		// the producer left.
+		// These requests must be edited for one of two reasons:
+		//   - Clients see leader epochs that are higher by epochShift. The broker would refuse these epochs as unknown, so they must be
+		//     lowered again (W11).
+		//   - A Produce request of an idempotent producer needs a new producer id. Under the old id, the source still expects the sequence
+		//     numbers from before the producer moved to the destination.
 		return true
 	}
-	// A coordinator may return a fatal error to a moved client that it doesn't know. The error must be replaced with a recoverable one.
+	// The source's coordinators don't know the group members and producers that have come from the destination. They may return errors that
+	// are fatal to these clients, such as INVALID_PRODUCER_ID_MAPPING. Such errors must be replaced with recoverable ones.
 	return moved.NeedsEdit(r, hdr.Key, hdr.Version)
 }
 
-// TopicsVersion always returns 0, because this Lockstep mirrors no topics into the source.
+// TopicsVersion returns a number that changes with the set of mirrored topics on the handler's cluster. It is always 0, because a
+// ReturnHandler serves no mirrored topics.
 func (*ReturnHandler) TopicsVersion() uint64 { return 0 }
 
 // fetchLeaderVersion is the first version of Fetch whose response can contain the current leader.
@@ -96,12 +102,14 @@ func (r *ReturnHandler) EditRequest(hdr protocol.RequestHeader, fromHandler bool
 	return moved.Errors(r, r.members, hdr, body[0])
 }
 
-// lowerEpochs converts the two leader epochs of a request into the source's epochs. current is the partition's current epoch, and position
-// is the epoch of the consumer's position.
+// lowerEpochs converts the two leader epochs in a client's request into epochs that the source knows. The first argument is the partition's
+// leader epoch according to the client's metadata. The second is the epoch of the consumer's position.
 //
-// A current epoch from before the clients returned to the source becomes 0. The broker fences that epoch unless its own epoch really is 0.
-// position may be an epoch that only the destination had, for example from a ListOffsets response. The source would treat that epoch as
-// unknown, and the client would reset its position. So position is capped at the current epoch.
+// The first epoch is lowered by epochShift. If the metadata is from before the clients returned to the source, the result is 0. Unless the
+// broker's own epoch is 0, the broker then responds with FENCED_LEADER_EPOCH, and the client refreshes its metadata.
+//
+// The second epoch may be one that only the destination had, for example from a ListOffsets response. The source would treat that epoch as
+// unknown, and the client would reset its position. So the second epoch is capped at the first.
 func (r *ReturnHandler) lowerEpochs(current, position int32) (newCurrent, newPosition int32) {
 	if current < 0 {
 		return current, position
@@ -114,7 +122,8 @@ func (r *ReturnHandler) raiseEpoch(epoch int32) int32 {
 	return min(epoch, math.MaxInt32-r.epochShift) + r.epochShift
 }
 
-// RewriteResponse raises the current leader epochs in a response.
+// RewriteResponse adds epochShift to the partitions' current leader epochs in a response. Otherwise clients would ignore the source's
+// metadata, because they have seen higher epochs on the destination.
 func (r *ReturnHandler) RewriteResponse(key, version int16, body []byte) ([]byte, error) {
 	if r.epochShift == 0 {
 		return body, nil

@@ -12,16 +12,19 @@ import (
 
 // This file handles consumers that come back from a lost cluster, on which they have read records that were never copied to this cluster.
 
-// WithEnds sets this cluster's log end offsets at the time when the clients came back from a lost cluster. They cover the partitions that
-// had not been copied back from that cluster. The handler reports these offsets to consumers that validate their positions.
+// WithEnds gives the handler the log end offsets that this cluster had when the clients moved back to it, after the other cluster was lost.
+// e lists only the partitions that had not been mirrored from the other cluster. The handler reports these offsets to consumers that
+// validate their positions.
 func (r *ReturnHandler) WithEnds(e returnnote.Ends) *ReturnHandler {
 	r.ends = e
 	return r
 }
 
-// lowerOrRefuse is like lowerEpochs, but makes a Fetch fail if its leader epoch is from before the clients returned to the source. The
-// consumer then validates its position first. Epoch 0 would not cause an error, because a broker that has never had an election accepts it.
-// So the broker gets an unknown epoch, and raiseFetch turns the resulting error into FENCED_LEADER_EPOCH.
+// lowerOrRefuse converts the leader epochs of a Fetch request into the source's epochs. If the consumer's metadata is from before the
+// clients returned to the source, the Fetch must fail, so that the consumer validates its position first.
+//
+// lowerEpochs would send epoch 0 in that case, but a broker that has never had an election accepts epoch 0. So lowerOrRefuse sends an epoch
+// that no broker knows. The proxy then replaces the broker's error with FENCED_LEADER_EPOCH (see raiseFetch).
 func (r *ReturnHandler) lowerOrRefuse(current, position int32) (newCurrent, newPosition int32) {
 	if current >= 0 && current < r.epochShift {
 		return math.MaxInt32, position
@@ -29,9 +32,10 @@ func (r *ReturnHandler) lowerOrRefuse(current, position int32) (newCurrent, newP
 	return r.lowerEpochs(current, position)
 }
 
-// lostPositions finds the partitions of an OffsetForLeaderEpoch request whose leader epoch existed only on a lost cluster. For each
-// partition, it returns the log end offset at the time when the clients came back. The broker would return its present end offset, and the
-// consumer would skip the records that were written since.
+// lostPositions handles an OffsetForLeaderEpoch request after the clients have moved back to this cluster from a lost one. It finds the
+// partitions for which the consumer names a leader epoch that only the lost cluster had. For each, it returns this cluster's log end offset
+// at the time of that move. The broker would return its present end offset instead, and the consumer would skip the records that were
+// written since.
 func (r *ReturnHandler) lostPositions(hdr protocol.RequestHeader, body []byte) map[partkey.Key]int64 {
 	if hdr.Key != protocol.KeyOffsetForLeaderEpoch || len(r.ends) == 0 {
 		return nil
@@ -51,8 +55,9 @@ func (r *ReturnHandler) lostPositions(hdr protocol.RequestHeader, body []byte) m
 	return lost
 }
 
-// isLostClusterEpoch reports whether the leader epoch of a consumer's position can only have come from the lost cluster. Such an epoch is
-// above the source's real epoch, and below the raised epochs that the proxy shows to clients.
+// isLostClusterEpoch is used after the destination was lost and the clients have moved back to the source. It reports whether the leader
+// epoch of a consumer's position can only have come from the destination. The proxy adds epochShift to the source's epochs for these
+// clients. So an epoch above the source's real epoch and below epochShift can't have come from the source.
 func (r *ReturnHandler) isLostClusterEpoch(current, position int32) bool {
 	return current >= r.epochShift && current-r.epochShift < position && position < r.epochShift
 }

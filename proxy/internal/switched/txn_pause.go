@@ -62,9 +62,13 @@ const (
 	commitSkew = time.Second
 )
 
-// Await blocks until a request with this transactional id may pass, and then returns true. A request may pass if its transaction is open,
-// or if another open transaction can't end without it. Await queries the coordinators for this, because the producer's other connections
-// may go through other instances. If the query fails permanently, the request may pass too. Await returns false when ctx ends.
+// Await makes a request that would begin a new transaction wait before a switch, so that the open transactions can run out. It returns true
+// when the request may pass, and false when ctx ends. The request may pass in these cases:
+//   - Its transaction is already open.
+//   - Another open transaction can't end until this transaction has begun.
+//   - The query to the coordinator has failed permanently.
+//
+// Await must query the coordinators, because the producer's other connections may go through other instances.
 func (h *TxnPause) Await(ctx context.Context, id string) bool {
 	// Each subtask of a Flink sink has its own transactions. They are committed only when all subtasks have written their records for a
 	// checkpoint, so one transaction may have to begin before another can end.

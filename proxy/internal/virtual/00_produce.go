@@ -26,12 +26,14 @@ type produce struct {
 	firstRefusal string         // the first refusal's message
 	noResponse   bool           // the client sent acks=0
 
-	switchSeenAt time.Time // when the request first found that a switch has moved the clients to this cluster
-	redirected   []string  // the topics that were refused early, so that the client finds their new leaders (see redirect)
+	// switchSeenAt is the time at which this request first saw that a switch has moved the clients to this cluster. The proxy reads the
+	// ledger up to that time before it refuses a partition as read-only.
+	switchSeenAt time.Time
+	redirected   []string // the topics that were refused early, so that the client finds their new leaders (see redirect)
 }
 
-// stoppedPart is the entry of a failed-over (STOPPED) partition in a Produce request. The proxy keeps it to check that the write is safe,
-// and to translate the offset in the broker's response.
+// stoppedPart is the entry of a failed-over (STOPPED) partition in a Produce request. Before the write, the proxy uses it to check that the
+// broker has lost no records from before the failover. After the write, the proxy uses it to translate the offset in the broker's response.
 type stoppedPart struct {
 	nativeCheck
 	id           [16]byte
@@ -52,7 +54,9 @@ func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
 
 func (f *produce) start() {
 	h, x := f.h, f.x
-	x.OnEnd(h.writes.begin()) // The write must be registered before the ledger is read.
+	// A failback waits for the writes in h.writes. This write is added before the ledger is read, so either the failback waits for the
+	// write, or the write sees the failback.
+	x.OnEnd(h.writes.begin())
 	var checks []*nativeCheck
 	for i := range f.q.Topics {
 		t := &f.q.Topics[i]
@@ -80,15 +84,17 @@ func (f *produce) start() {
 	h.checkNative(x, false, checks, func() {
 		for _, s := range f.stoppedParts { // The ledger may have changed during the check.
 			if s.code == retryLater {
-				// The batch is about to be refused anyway, and checkOrder can count that as its own refusal. This saves the client a second
-				// retry.
+				// After a producer has moved, checkOrder may refuse its first batch once, to make it resend in order. This batch is refused
+				// anyway, so calling checkOrder now spares the producer a second refusal.
 				f.checkOrder(s)
 			}
 			if s.code != 0 {
 				f.refuse(s, s.code, fmt.Sprintf("topic %s partition %d: this broker doesn't lead it, or has just begun to and may lack records",
 					s.key.Topic, s.key.Partition))
 			} else if f.allow(s) {
-				if x.State().retries.overtakes(s) { // After the connection closes, the client sends both batches again, in order.
+				if x.State().retries.overtakes(s) {
+					// The producer must still retry an earlier batch, which this batch would overtake. Closing the connection makes the
+					// producer resend both batches in order.
 					x.Close(FaultViewStale,
 						fmt.Errorf("topic %s partition %d became writable between two batches of a producer", s.key.Topic, s.key.Partition))
 					return
@@ -128,7 +134,7 @@ func (f *produce) refuse(s *stoppedPart, code int16, message string) {
 	}
 }
 
-// proceed sends the partitions that were not refused to the broker.
+// proceed sends the allowed partitions to the broker, and has the refused partitions reported to the client.
 func (f *produce) proceed() {
 	refused, all := f.q.Count()
 	switch {
@@ -137,8 +143,8 @@ func (f *produce) proceed() {
 	case refused == 0 && len(f.stoppedParts) == 0:
 		f.x.Forward()
 	case f.q.Acks == 0:
-		// The proxy must learn when the batch was written, and at which offset. So it requests a response from the broker, but doesn't pass
-		// that response on to the client.
+		// With acks=0, the broker would not respond. But the proxy needs the response to know that the write has ended, and that its offset
+		// is visible to consumers. So the proxy sends acks=1, and doesn't pass the response on.
 		f.noResponse = true
 		f.q.SetAcks(1)
 		f.sendAllowed()
@@ -191,9 +197,11 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 	return 0, ""
 }
 
-// authorise sends the broker a Produce without records for the refused partitions. A client without the right to write then gets the
-// broker's error, and learns nothing about the mirror. Nothing is written, because the broker rejects the empty request with INVALID_RECORD
-// after it has checked the ACLs.
+// authorise checks whether the client may write to the partitions that the proxy has refused. A client without that right gets the broker's
+// error instead of the proxy's, and so learns nothing about the mirror.
+//
+// The check is a Produce request that lists those partitions but has no records. The broker checks the ACLs, and then rejects the request
+// with INVALID_RECORD, so nothing is written.
 func (f *produce) authorise(done func()) {
 	req := kmsg.NewPtrProduceRequest()
 	req.Version = f.q.Version
@@ -247,7 +255,8 @@ func (f *produce) authorise(done func()) {
 	})
 }
 
-// sendAllowed sends the partitions that were not refused to the broker, and merges the broker's response with the proxy's refusals.
+// sendAllowed sends the allowed partitions to the broker. It then merges the broker's response with the proxy's errors for the refused
+// partitions.
 func (f *produce) sendAllowed() {
 	var parts protocol.Parts
 	f.q.EncodeAllowed(&parts)
@@ -311,12 +320,12 @@ func (f *produce) replyWithProxyAddresses(body []byte) {
 	f.x.Reply([][]byte{body})
 }
 
-// translateResponse converts the base offsets of STOPPED partitions from the broker's offsets to the offsets that clients see. Each range
-// of the log (span) has its own conversion, and a base offset may lie in an older range (H8).
+// translateResponse converts the base offsets in a Produce response from the broker's offsets to the offsets that clients see. It does so
+// for failed-over (STOPPED) partitions.
 //
-// An offset in the range that clients have written since the last failover belongs to a new record or a true duplicate. A lower offset has
-// two possible causes. The broker has lost the end of its log, or it has matched the producer's sequence number to an older batch. So
-// translateResponse then checks whether the broker has lost records.
+// Normally a base offset lies in the part of the log that clients have written since the last failover. An offset before that part has two
+// possible causes (H8). Either the broker has lost the end of its log, or it has taken the batch for a duplicate of an older batch.
+// translateResponse checks for lost records first, and leaves the rest to translateOlderOffset.
 func (f *produce) translateResponse(r *kmsg.ProduceResponse, done func()) {
 	type place struct {
 		s *stoppedPart
@@ -344,7 +353,8 @@ func (f *produce) translateResponse(r *kmsg.ProduceResponse, done func()) {
 			if s == nil {
 				continue
 			}
-			// This hides the broker's own log start from the client, but keeps the special value moved.NoRetry.
+			// The broker's own log start must not reach the client, so it becomes -1 (unknown). A lower value is kept: the proxy sets
+			// moved.NoRetry (-2) to make a Java producer abort its transaction.
 			a.LogStartOffset = min(a.LogStartOffset, -1)
 			if a.ErrorCode != 0 || a.BaseOffset < 0 {
 				continue
@@ -377,9 +387,12 @@ func (f *produce) translateResponse(r *kmsg.ProduceResponse, done func()) {
 	})
 }
 
-// translateOlderOffset handles a base offset below the range that clients have written since the last failover. If the offset lies in a
-// range that clients wrote after an earlier failover, the batch is a true duplicate. Otherwise consumers will never see the batch: it
-// duplicates a truncated batch, or it was written after a truncation.
+// translateOlderOffset handles a Produce response whose base offset lies before the last failover. Usually the broker has taken the batch
+// for a duplicate, and has returned the offset of the original.
+//
+// If the original is a client's batch that is still visible, the producer gets its offset. Otherwise consumers would never see the records:
+// a truncation has hidden the original, or the batch was written after a truncation. The batch is then written again, or the producer gets
+// an error.
 func (f *produce) translateOlderOffset(s *stoppedPart, a *kmsg.ProduceResponseTopicPartition, done func()) {
 	if s.code != 0 {
 		setProduceError(a, s.code)
@@ -396,7 +409,8 @@ func (f *produce) translateOlderOffset(s *stoppedPart, a *kmsg.ProduceResponseTo
 	}
 	switch b := s.idempotentBatch(); {
 	case s.noProducerID || !s.log.Record.State.Writable():
-		setProduceError(a, retryLater) // The client's retry will be written, or refused with the real reason.
+		// The client's retry will be written, or will get the read-only error if the partition is no longer writable.
+		setProduceError(a, retryLater)
 	case b == nil:
 		moved.AbortBatch(a)
 	default:

@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// idempotentBatch returns the partition's batch if its producer has an id and no transaction, and otherwise nil. Only for such a batch does
-// the proxy check whether the source had already written it. Brokers refuse more than one batch for a partition.
+// idempotentBatch returns the partition's batch if its producer is idempotent and has no transaction, and otherwise nil. After a failover,
+// such a batch may be the retry of a batch that was already mirrored. The result is also nil if the partition has several batches, because
+// the broker refuses those anyway.
 func (s *stoppedPart) idempotentBatch() protocol.Batch {
 	b, rest, err := protocol.NextBatch(s.p.Records)
 	switch {
@@ -24,8 +25,9 @@ func (s *stoppedPart) idempotentBatch() protocol.Batch {
 	return b
 }
 
-// admit prepares an idempotent producer's batch for writing. If the source had already written the batch, admit acknowledges it with its
-// existing offset (W3). Any other batch gets a producer id that can't collide with another producer's id (M24).
+// admit prepares an idempotent producer's batch for writing to a failed-over partition. The batch may be the retry of a batch that the
+// source accepted and that was mirrored. admit then acknowledges it with its existing offset (W3). Otherwise admit may change the batch's
+// producer id, because both clusters can have issued the same id to different producers (M24).
 func (f *produce) admit(s *stoppedPart) {
 	b := s.idempotentBatch()
 	if b == nil || f.h.moves == nil {
@@ -98,15 +100,16 @@ func (f *produce) checkOrder(s *stoppedPart) bool {
 	}
 	who := f.partitionProducer(s, failover, b)
 	if _, ok := f.alreadyMirrored(s, failover, b); ok || who.ID == b.ProducerID() {
-		// The batch is already mirrored, or its producer keeps its id and so has never used the other cluster. The order needs no check.
+		// The order needs no check in two cases. The batch is already mirrored, and won't be written. Or the producer has never used the
+		// other cluster: the proxy changes the id of each producer that has, and this id is unchanged.
 		return true
 	}
 	s.movedProducer = who
 	return f.h.order.Admit(s.movedProducer, b, failover.IsNextBatch(b), now)
 }
 
-// stillMirrored reports whether client-visible offset v lies in a mirrored range of the log. This can change: if the destination loses
-// records after the failover, the range for clients' writes begins anew below the lost records (H4).
+// stillMirrored reports whether the record at client-visible offset v is still a mirrored record. The result turns false if the destination
+// loses that record after the failover, because clients' new writes then reuse its offset (H4).
 func stillMirrored(l *epoch.Log, v int64) bool {
 	for i := len(l.Spans) - 1; i >= 0; i-- {
 		if l.Spans[i].VStart <= v {
@@ -116,9 +119,11 @@ func stillMirrored(l *epoch.Log, v int64) bool {
 	return false
 }
 
-// writeAgain writes a batch under another producer id, after the broker has treated it as a duplicate of a truncated batch (H8). Returning
-// an error would not work, because the codes that make the Java client resend are fatal to librdkafka. The producer's next batch continues
-// the truncated batch's sequence, so the broker accepts it under the producer's own id.
+// writeAgain writes a batch a second time, under another producer id. The first time, the broker dropped the batch as a duplicate of a
+// batch that Lockstep has hidden (H8).
+//
+// Returning an error would not work, because the codes that make the Java client resend are fatal to librdkafka. Later batches keep the
+// producer's own id. The broker accepts them, because their sequence numbers follow those of the hidden batch.
 func (f *produce) writeAgain(s *stoppedPart, b protocol.Batch, a *kmsg.ProduceResponseTopicPartition, done func()) {
 	b.SetProducerID(producers.RewriteID(b.ProducerID(), s.log.Log.LastGen))
 	q := &kmsg.ProduceRequest{Version: f.q.Version, Acks: f.q.Acks, TimeoutMillis: f.q.TimeoutMillis, Topics: []kmsg.ProduceRequestTopic{{

@@ -18,7 +18,9 @@ const (
 
 // addLeaderHints adds the current leader to each partition that was refused with a retriable error, as a broker would. Without the hint,
 // franz-go waits up to 5 s for its next metadata (MetadataMinAge). The hint helps even if this broker is the leader, because the leader
-// epoch is new after a switch. The body that done gets still contains the brokers' own addresses.
+// epoch is new after a switch.
+//
+// The new response is passed to the callback done, which must still replace the brokers' addresses with the proxy's.
 func (f *produce) addLeaderHints(body []byte, done func(body []byte)) {
 	topics := f.redirected
 	for _, s := range f.stoppedParts {

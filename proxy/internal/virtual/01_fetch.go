@@ -42,9 +42,9 @@ type fetch struct {
 	waitShortened    bool // waitShortened is set if the newest Fetch to the broker had a shorter wait than the client allows.
 }
 
-// blockedPause is the pause before the proxy fetches again a batch that it may not return to the client yet. This happens in two cases. The
-// batch follows a gap in the offsets that the mirror has not checked yet. Or this instance has not yet read the batch's leader epoch from
-// the ledger.
+// blockedPause is how long the proxy waits before it fetches a blocked batch again. A batch is blocked if the proxy must not return it to
+// the client yet, for one of two reasons. An earlier batch seems to be missing. Or the batch has a leader epoch that this instance has not
+// yet read from the ledger.
 const blockedPause = 100 * time.Millisecond
 
 // maxFetchRead limits the bytes that one Fetch reads while it searches for a visible batch. The client's next Fetch continues the search.
@@ -117,7 +117,9 @@ func (f *fetch) sendRound() {
 			decided = append(decided, p)
 			wait = 0
 		case p.mirror && f.q.IsolationLevel != 0 && f.x.State().cursor(p.partKey, p.log).readUncommitted:
-			// An open transaction would block this consumer, so an extra request reads the partition with read_uncommitted (H16).
+			// A producer that bypasses the proxy has left a transaction open, which would block this consumer. So a separate request reads
+			// the partition with read_uncommitted. That is safe, because only committed, mirrored records are passed on from that request
+			// (H16).
 			uncommitted = append(uncommitted, p)
 			p.fromUncommitted = true
 		default:
@@ -234,7 +236,8 @@ func (p *fetchPart) upstream() protocol.FetchRequestPartition {
 			a.CurrentLeaderEpoch = pe
 		}
 	}
-	// Clients see the broker's leader epoch plus Bump, so Bump is subtracted again.
+	// The proxy adds a number (Bump) to the broker's leader epochs before clients see them. So that number is subtracted from the client's
+	// last fetched epoch.
 	if p.brokerChecksLastEpoch() {
 		a.LastFetchedEpoch = p.lastEpoch - p.log.Log.Open().Bump
 	}
@@ -248,9 +251,8 @@ func (p *fetchPart) brokerChecksLastEpoch() bool {
 	case p.log == nil || p.decided():
 		return false // The proxy responds with its own error or diverging epoch, whatever the broker finds.
 	case p.refusalChecked:
-		// The broker has already refused the client's position once, and the proxy has since checked the position against the ledger's
-		// epochs. The broker would wrongly refuse the position again. Unlike the ledger, the broker forgets an epoch that has no records
-		// left.
+		// The broker has refused the client's position once, but the ledger's leader epoch history has shown that the position is valid.
+		// Unlike the ledger, the broker forgets an epoch that has no records left. So the broker would only refuse the position again.
 		return false
 	}
 	// Only the broker knows where the epochs of the records written since the failover end. Those records begin at the broker's offset
@@ -281,7 +283,9 @@ func (f *fetch) endRound() {
 	left := f.deadline.Sub(f.h.now())
 	switch {
 	case again:
-		f.nextRound() // A partition needs a different request to the broker. That happens at most once for each reason.
+		// A partition must be fetched again at once, for example at another offset or with another isolation level. Each cause occurs at
+		// most once.
+		f.nextRound()
 	case left <= 0:
 		f.reply() // The client's wait is over.
 	case f.bytesRead > maxFetchRead:
@@ -289,17 +293,18 @@ func (f *fetch) endRound() {
 	case f.throttle > 0:
 		f.reply() // The client is over its quota, and must learn how long to wait.
 	case !blocked && !skipped && !f.waitShortened:
-		f.reply() // No batch was hidden or blocked, and the broker has waited as long as the client allows.
+		f.reply() // The broker has sent no batch that the proxy had to skip or delay, and has waited as long as the client allows.
 	case skipped:
 		f.nextRound() // All batches of a partition were hidden, and visible ones may follow at once.
 	default:
-		// A batch may not be returned yet, or the broker was given less time than the client allows. An empty response now would make the
-		// client poll in a tight loop.
+		// The client's wait is not over. Either the proxy must delay a batch (see blockedPause), or it gave the broker a shorter wait than
+		// the client allows. An empty response now would make the client poll in a tight loop.
 		f.x.After(min(left, blockedPause), f.nextRound)
 	}
 }
 
-// nextRound begins another round. It plans every partition again, because the ledger may have changed.
+// nextRound sends one more Fetch to the broker for the same client request. It first works out each partition's offset again, because the
+// ledger may have changed.
 func (f *fetch) nextRound() {
 	f.rounds++
 	for _, r := range f.readers {

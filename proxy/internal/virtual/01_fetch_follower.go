@@ -29,9 +29,9 @@ type followerReferral struct {
 	stayUntil time.Time // until this time, the client's rack is not sent to the broker
 }
 
-// replicaBounds finds the log start and end on a broker that may be a follower. A follower refuses ListOffsets, so the bounds then come
-// from a Fetch response. The Fetch reads at the newest offset that the mirror has confirmed. If the follower doesn't have that offset, the
-// Fetch reads at the follower's log start.
+// replicaBounds finds the log start and end on a broker that may be a follower. It tries ListOffsets first. A follower refuses that
+// request, so replicaBounds then takes the bounds from a Fetch response. That Fetch reads at the last known end of the mirrored records or,
+// if that fails, at the follower's log start.
 func (f *fetch) replicaBounds(p *fetchPart, r *logReader, cb func(code int16)) {
 	r.bounds(func(code int16) {
 		follower := code == kerr.NotLeaderForPartition.Code && f.q.Version > lastFetchFromLeader
@@ -88,8 +88,9 @@ func (f *fetch) rack() string {
 	return f.q.Rack
 }
 
-// passReferral passes the leader's preferred read replica on to the client. If the previous referral didn't help the client, passReferral
-// keeps the client on the leader instead.
+// passReferral passes the leader's preferred read replica on to the client (KIP-392). But a client may have just come back from that
+// follower, or may have made no progress there, for example because the follower lags. passReferral keeps such a client on the leader
+// instead.
 func (f *fetch) passReferral(p *fetchPart, raw protocol.FetchPartition) {
 	c := f.x.State().cursor(p.partKey, p.log)
 	now := f.h.now()
@@ -110,8 +111,9 @@ func (f *fetch) passReferral(p *fetchPart, raw protocol.FetchPartition) {
 	p.setWatermarks(raw, batchSelection{}, -1, c.seen)
 }
 
-// referBack replaces the proxy's retriable errors on a follower with a referral to the leader. An error alone would not move franz-go,
-// which stays with a follower for 30 minutes while the leader is unchanged.
+// referBack sends a client that fetches from a follower (KIP-392) back to the leader. It replaces each of the proxy's retriable errors with
+// a response that names the leader as the preferred read replica. After a mere error, franz-go would stay with the follower for 30 minutes,
+// unless the leader changes.
 func (f *fetch) referBack(done func()) {
 	stuck := f.stuckParts()
 	_, hi, ok := f.x.UpstreamVersion(protocol.KeyMetadata)
@@ -149,8 +151,8 @@ func (f *fetch) referBack(done func()) {
 	})
 }
 
-// stuckParts returns the partitions to which the proxy itself has given a retriable error, on a broker that may be their follower. The
-// client would retry on that broker in vain, because a follower refuses the proxy's look-ups.
+// stuckParts returns the partitions to which the proxy has given a retriable error, if this broker may be only a follower. A retry on a
+// follower would fail again. To translate an offset, the proxy needs ListOffsets and OffsetForLeaderEpoch, and a follower refuses both.
 func (f *fetch) stuckParts() (stuck map[partkey.Key]*fetchPart) {
 	for _, p := range f.parts {
 		switch {

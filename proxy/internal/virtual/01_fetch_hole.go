@@ -9,21 +9,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The log of a failed-over partition can end in a hole, that is, in offsets without a record. The log is a list of ranges called spans, and
-// the last span is open. A mirrored span holds the source's records. A native span holds the records that clients have written since a
-// failover. A span begins at VStart in the offsets that clients see (virtual), and at PStart in the broker's offsets (physical).
+// This file moves consumers past a hole at the end of a log. A consumer that polls until it reaches the end offset would otherwise wait for
+// ever. So the proxy makes up a transaction marker at the hole's last offset, and sends it to the consumer.
 //
-// If the source's log ended in a transaction marker or in aborted records, a hole lies before the open native span. A delayed write of a
-// former mirroring instance is hidden, and leaves a hole inside that span. After a failback, the first kind of hole lies before a mirrored
-// span that may still be empty. A consumer that polls until it reaches the end offset must get past all these holes. So the proxy sends the
-// consumer a transaction marker at the hole's last offset.
+// A log can end in a hole in three ways:
+//   - The source's log ended in a transaction marker or in aborted records, and clients have written nothing since the failover.
+//   - A failback has kept such a hole, and nothing has been mirrored since.
+//   - A delayed write of the mirror landed after the failover, and is hidden.
 //
-// An empty batch would not work. librdkafka and kafkajs advance their positions only on records, including markers, and kafka-go's Reader
-// goes back to offset 1.
+// An empty batch would not work in place of the marker. librdkafka and kafkajs advance their positions only on records and markers. An
+// empty batch makes kafka-go's Reader go back to offset 1.
 
-// brokerWait returns how long the broker may wait for records in this round's Fetch. The broker would wait even if the consumer only needs
-// a marker to get past a hole. So the wait is zero while a consumer is before a hole, and short while a failover in progress may create a
-// hole.
+// brokerWait returns how long the broker may wait for records in the next Fetch. If the log ends in a hole, the proxy moves the consumer
+// past it with a made-up transaction marker, and a wait would only delay that marker. So the wait is zero in that case. It is short during
+// a failover, which may create such a hole.
 func (f *fetch) brokerWait() time.Duration {
 	left := f.deadline.Sub(f.h.now())
 	wait := left
@@ -33,8 +32,8 @@ func (f *fetch) brokerWait() time.Duration {
 		}
 		switch s := nativeSpan(p.log.Log); {
 		case s != nil && p.isBeforeHole(s):
-			// The partition has failed over, and a wait at the broker would only delay the marker for the hole. But a client that would
-			// pass the marker to its application gets no marker, and waits for records as usual.
+			// The proxy is about to move the consumer past a hole with a made-up transaction marker, so the broker must not wait. The
+			// exception is a client that would mistake the marker for a record. That client gets no marker, and waits as usual.
 			if !f.clientExposesMarkers() {
 				wait = min(wait, 0)
 			}
@@ -50,24 +49,25 @@ func (f *fetch) brokerWait() time.Duration {
 	return wait
 }
 
-// isBeforeHole reports whether the consumer must get past a hole before or inside s, the range of the log that clients have written since
-// the failover.
+// isBeforeHole reports whether a hole lies ahead of the consumer in a failed-over partition. The parameter s is the part of the log that
+// clients have written since the failover. The hole may directly precede s, or lie within s.
 func (p *fetchPart) isBeforeHole(s *epoch.Span) bool {
 	if p.offset < s.VStart && p.p >= s.PStart {
 		// The client's offset lies before the records written since the failover, but the broker's offset to read from (p.p) has already
 		// reached them.
 		return true
 	}
-	// The read may have skipped hidden batches among the records written since the failover, while the client's offset is still before
-	// those batches.
+	// A hidden batch among the records written since the failover is a hole too. The consumer is before such a hole if the proxy's read
+	// position (p.p) has already skipped the batch.
 	return p.skipsHiddenNative(p.p)
 }
 
 // clientExposesMarkers reports whether the client may be kafka-go's Reader, which passes transaction markers to its application like
-// records. Such a client gets no marker at an offset where the source had none, and waits for the next record instead.
+// records. The proxy makes up markers to move consumers past holes. For this client, it does so only where the source had a marker too.
+// Elsewhere the client waits for the next record.
 //
-// The guess rests on Fetch version 10 without a session. The Java client uses sessions at that version. sarama may match too, but doesn't
-// show its position to the application.
+// The guess rests on Fetch version 10 without a session. The Java client uses sessions at that version. sarama may match too. That does no
+// harm, because sarama doesn't show its position to the application.
 func (f *fetch) clientExposesMarkers() bool {
 	return f.q.Version == 10 && f.q.SessionEpoch == sessionEpochFinal
 }
@@ -78,10 +78,12 @@ func (f *fetch) holeEnd(p *fetchPart, c *cursor, raw protocol.FetchPartition, ou
 	s := p.log.Log.Open()
 	switch {
 	case p.otherLeader:
-		// The leader may have changed. The apparent hole may then contain records that are not yet in this instance's copy of the ledger.
+		// The leader may have changed, and records may have been mirrored again into the apparent hole. This instance may not have read
+		// that change from the ledger yet.
 		return -1
 	case out.blocked || out.full:
-		// The broker has sent a batch that may not be returned yet, or that doesn't fit. A marker could make the consumer skip that batch.
+		// The broker has sent a batch that the proxy must delay, or that doesn't fit into the response. Moving the consumer forward could
+		// make it skip that batch.
 		return -1
 	case out.next < s.PStart || raw.HighWatermark < s.PStart:
 		// The read or the broker's high watermark has not reached the log's newest range (span). So records may still lie before that
@@ -99,8 +101,9 @@ func (f *fetch) holeEnd(p *fetchPart, c *cursor, raw protocol.FetchPartition, ou
 	}
 
 	if f.clientExposesMarkers() && (p.offset >= s.VStart || p.log.Log.Skipped() < s.VStart) {
-		// The hole lies among the records written since the failover, or a detach has created it. The source had no marker at such an
-		// offset, and this client would pass the proxy's marker to its application as a record.
+		// The proxy skips a hole with a made-up transaction marker, which this client would pass to its application as a record. That is
+		// acceptable only where the source had a marker too. But this hole comes from a detach, or lies among the records written since the
+		// failover.
 		return -1
 	}
 	if p.offset < s.VStart {
@@ -118,9 +121,9 @@ func (f *fetch) holeEnd(p *fetchPart, c *cursor, raw protocol.FetchPartition, ou
 	return -1
 }
 
-// skipsHiddenNative reports whether a read at the broker's offset at would skip hidden batches among the records written since the
-// failover. Such an offset is valid for one request only. An unclean election may remove the hidden batches, and clients may then write
-// records at their offsets.
+// skipsHiddenNative reports whether a read from the given broker offset would skip hidden batches that were written after the failover. A
+// later request must not reuse such an offset. An unclean election may remove the hidden batches, and clients' new records would then take
+// their place and be skipped.
 func (p *fetchPart) skipsHiddenNative(at int64) bool {
 	s := nativeSpan(p.log.Log)
 	return s != nil && at > s.PStart+max(p.offset-s.VStart, 0)
@@ -133,14 +136,16 @@ func (f *fetch) afterHiddenBatches(p *fetchPart, c *cursor, at int64) roundOutco
 	case !p.skipsHiddenNative(at):
 		return outSkipped
 	case f.bytesRead <= maxFetchRead:
-		return outRetry // This request must read on, because the next request would begin before the hidden batches again.
+		// The client's next Fetch would normally have to read these hidden batches again (see skipsHiddenNative). So this Fetch reads on
+		// while it is within its read limit.
+		return outRetry
 	}
 	c.resumeAt = at // One request can't read all the hidden batches, so the next request begins at this offset.
 	return outSkipped
 }
 
-// verifyHole runs before the proxy advances a consumer past a hole. It checks that the broker has lost no records below the log's newest
-// range (H4). After such a loss, new records could later appear in the hole.
+// verifyHole runs before the proxy moves a consumer past a hole. It checks that the broker has lost no records before the hole's end (H4).
+// After such a loss, new records could get the hole's offsets, and the consumer would skip them.
 func (f *fetch) verifyHole(p *fetchPart, raw protocol.FetchPartition, out batchSelection, done func(code int16)) {
 	p.otherLeader = false
 	for i := range out.batches {
@@ -160,8 +165,8 @@ func (f *fetch) verifyHole(p *fetchPart, raw protocol.FetchPartition, out batchS
 	f.reader(p.partKey).checkNative(p.log, true, done)
 }
 
-// checkLeader sets p.otherLeader unless the broker's leader epoch is unchanged since the log's newest mirrored range began. After a leader
-// change, records below that range may have been lost and mirrored again. This instance's copy of the ledger may not show that yet.
+// checkLeader sets p.otherLeader if the partition's leader may have changed since mirroring last started or resumed. A new leader may have
+// lost records, which are then mirrored again. This instance's copy of the ledger may not show that yet.
 func (f *fetch) checkLeader(p *fetchPart, done func()) {
 	s := p.log.Log.Open()
 	if pe, _ := physicalEpoch(p.log, p.currentEpoch); pe == s.PEpoch && !p.skipEpochCheck {
@@ -198,7 +203,9 @@ func (p *fetchPart) holeMarker(c *cursor, out batchSelection, v int64) protocol.
 	s := l.Open()
 	e := l.Chain.At(v - 1)
 	switch {
-	case v > s.VStart: // Among records written since the failover, the marker's epoch comes from the broker's epoch, as theirs does.
+	case v > s.VStart:
+		// The hole consists of hidden batches that were written after the failover. The marker gets their leader epoch, translated to the
+		// epoch that clients see.
 		e = max(c.hiddenPE+s.Bump, l.Chain.Newest())
 	case e < 0: // No record lies below v, but the consumer needs an epoch to detect a later truncation.
 		e = l.Chain.At(v)
@@ -211,9 +218,10 @@ func (p *fetchPart) holeMarker(c *cursor, out batchSelection, v int64) protocol.
 	return protocol.MarkerBatch(v-1, e)
 }
 
-// onlyEmptied reports whether the log cleaner has removed all records from the batches that the consumer would get. The consumer then needs
-// a transaction marker from the proxy to advance. A plain broker would add the next records or the last marker to the same response. In a
-// mirrored log, those may be missing, or lie in another range of the log that needs its own response.
+// onlyEmptied reports whether the log cleaner has removed all records from the batches that the consumer would get. Some clients don't
+// advance past empty batches, so the proxy then sends a made-up transaction marker. A plain broker has no such problem, because its
+// response goes on with the next records or a real marker. But real markers are not mirrored, and the next records may need a separate
+// response.
 func (p *fetchPart) onlyEmptied(out batchSelection) bool {
 	native := nativeSpan(p.log.Log)
 	for i := range out.batches {
@@ -227,8 +235,9 @@ func (p *fetchPart) onlyEmptied(out batchSelection) bool {
 	return true
 }
 
-// markerForEmptied returns the transaction marker that replaces batches which the log cleaner has emptied. end is the offset after those
-// batches. The result is nil if the client must get no marker, or if the marker doesn't fit.
+// markerForEmptied returns a made-up transaction marker to send in place of batches that the log cleaner has emptied. Some clients advance
+// past a marker, but not past an empty batch. The parameter end is the offset after those batches. The result is nil if the client would
+// mistake the marker for a record, or if the response is full.
 func (f *fetch) markerForEmptied(p *fetchPart, out *batchSelection, end int64) [][]byte {
 	switch {
 	case f.clientExposesMarkers():

@@ -2,9 +2,13 @@ package virtual
 
 import "github.com/lockstep-kafka/lockstep/protocol"
 
-// The broker applies a Fetch's size limits to the batches as it stores them. But the client may get more: batches in their source form can
-// be many times larger, the proxy adds markers, and it may merge two responses. So the proxy applies the limits again, by the broker's rule
-// (KIP-74): partitions are served in order, and only the response's first batch may exceed a limit.
+// This file keeps a Fetch response within the client's size limits. The broker applies those limits too, but the proxy can make the
+// response larger in three ways:
+//   - It undoes the mirror's re-encoding of a batch, which can make the batch many times larger.
+//   - It adds transaction markers that move the consumer past holes.
+//   - It may fetch the partitions in two requests, and merge the responses.
+//
+// The proxy follows the broker's rule (KIP-74): partitions are served in order, and only the response's first batch may exceed a limit.
 
 // brokerFetchMax is the default of a broker's fetch.max.bytes. That limit protects a client that requests more bytes than it can handle.
 const brokerFetchMax = 55 << 20
@@ -36,8 +40,9 @@ func (f *fetch) budgetFor(p *fetchPart) byteBudget {
 	return byteBudget{min(f.budget.bytes, int(p.maxBytes)), f.budget.empty}
 }
 
-// chargeBudget subtracts a partition's records from the response's budget, or drops the records if they don't fit. Even an ordinary
-// partition's records may have to wait for the next request, because the broker counted the preceding batches at their stored size.
+// chargeBudget subtracts a partition's records from the bytes left in the response. If the records don't fit, it drops them, and the client
+// fetches them again. That can happen even to a partition that is not mirrored, because the proxy may have enlarged the batches of earlier
+// partitions.
 func (f *fetch) chargeBudget(p *fetchPart) {
 	n := 0
 	for _, piece := range p.response.Records {
@@ -49,8 +54,8 @@ func (f *fetch) chargeBudget(p *fetchPart) {
 	}
 }
 
-// stopAt ends the selection before its i-th batch, so that the next request reads that batch again. If partly is set, the client still gets
-// the part of the batch that has been converted to its source form.
+// stopAt ends the list of batches for the client before the i-th batch, so that the next request reads that batch again. If partly is set,
+// the batch has been decoded only in part, and the client still gets that part.
 func (out *batchSelection) stopAt(i int, partly bool) {
 	out.next = out.batches[i].at.P
 	out.prevEnd = out.batches[i].prevEnd

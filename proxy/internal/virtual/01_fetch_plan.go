@@ -30,19 +30,19 @@ type fetchPart struct {
 	// skipEpochCheck is set if the client's leader epoch must not be sent to the broker for checking. Metadata can show clients an epoch
 	// that the broker has not reached yet (see shownEpoch), and the broker would refuse that epoch.
 	skipEpochCheck bool
-	// otherLeader is set if the partition's leader may have changed. Offsets without records in the broker's response are then not certain
-	// to be a hole (see checkLeader).
+	// otherLeader is set if the partition's leader may have changed. The new leader may have lost records that will be mirrored again, so
+	// the proxy must not treat missing offsets as a hole (see checkLeader).
 	otherLeader bool
 	// inJump is set if the client's offset lies among the offsets that a detach has skipped (see detach_same_offsets.go). The proxy treats
 	// such an offset as the broker's own, and returns the batches with the broker's offsets.
 	inJump bool
-	// waitSkipped is set once the proxy has fetched without waiting, because the consumer had all records and only needed to reach the
-	// source's end offset.
+	// waitSkipped is set once the proxy has fetched without waiting because the source's log ends in a hole. The consumer had all records,
+	// and only had to be moved past that hole.
 	waitSkipped bool
 	// refusalChecked is set once the proxy has rechecked the client's position, after the broker reported it as out of range or diverged.
 	refusalChecked bool
-	// readUncommitted is set if the partition goes into the extra read_uncommitted request. One Fetch has one isolation level for all its
-	// partitions (H16).
+	// readUncommitted is set if the partition is fetched with read_uncommitted, to get past a transaction that a producer bypassing the
+	// proxy has left open (H16). That needs a separate request, because a Fetch has only one isolation level.
 	readUncommitted bool
 	// fromUncommitted is set if the partition's newest response came from the read_uncommitted request, and so lists no aborted
 	// transactions.
@@ -109,8 +109,8 @@ type sessionPlan struct {
 // unchanged.
 func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionPlan {
 	parts, forgotten := requestedParts(q)
-	// The version of the set of mirror topics is read first. If a mirror topic is added during this function, the next request then sees a
-	// change.
+	// This version changes whenever a topic starts or ceases to be mirrored. It is read before the topics are checked below. So if a topic
+	// is added in between, the next request finds the version outdated.
 	version := h.view.TopicsVersion()
 	mirrored := false
 	for i := range parts {
@@ -171,7 +171,7 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 	return sessionPlan{session: fs, wants: fs.requested()}
 }
 
-// plan prepares each mirror partition and then sends the request to the broker.
+// plan finds the broker's offset from which to read each mirrored partition, and then sends the translated Fetch to the broker.
 func (f *fetch) plan() {
 	f.boundsPrefetched = false
 	f.lookupBudget.left = fetchLookupTime
@@ -190,7 +190,8 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 	p.log = f.h.partition(p.partKey, p.id)
 	switch {
 	case f.q.Version < 4:
-		// The broker would convert the batches to an old format, which drops the source offsets from their headers (M16).
+		// The mirror stores each batch's source offset in the batch header. For this Fetch version, the broker would convert the batches to
+		// an old format, and that offset would be lost (M16).
 		p.refuse(kerr.UnsupportedVersion.Code)
 		done()
 		return
@@ -225,14 +226,14 @@ func (f *fetch) planPart(p *fetchPart, done func()) {
 		p.refuse(kerr.UnknownLeaderEpoch.Code)
 		done()
 	default:
-		// The result would make the client reset its position or truncate. But this instance's copy of the ledger may only be lagging, so
-		// check again (H12).
+		// The client's position seems to be out of range or diverged, which would make the client reset or truncate. But the cause may be
+		// that this instance's copy of the ledger lags, so check again (H12).
 		f.lookUpInBudget(p, f.recheckPosition, done)
 	}
 }
 
-// lookUpInBudget runs a partition's look-up. If other partitions have used up the time for look-ups, the partition gets a retriable error
-// instead.
+// lookUpInBudget calls lookup to find the broker's offset for a partition. All partitions of a Fetch share one time limit for this. If the
+// time is used up, the partition gets a retriable error instead.
 func (f *fetch) lookUpInBudget(p *fetchPart, lookup func(p *fetchPart, done func()), done func()) {
 	f.lookupBudget.run(&p.code, func(done func()) { lookup(p, done) }, done)
 }
@@ -260,15 +261,16 @@ func (f *fetch) countMissedTruncation(p *fetchPart) {
 	}
 }
 
-// check validates the client's position against the log that clients see, as a broker does before it reads. The current leader epoch is
-// left for the real broker to check.
+// check validates the client's offset and last fetched epoch, as a broker does before it reads. It uses the offsets and epochs that clients
+// see, which the ledger describes. It doesn't validate the client's current leader epoch, because the broker does that in the Fetch.
 func (p *fetchPart) check(e logEnds, start int64) (epoch.FetchAnswer, epoch.Entry) {
 	shown, last := p.currentEpoch, p.lastEpoch
 	if shown < 0 {
 		shown = math.MaxInt32
 	}
 	if isNativeEpoch(p.log.Log, last) {
-		// The broker checks an epoch that began with or after the failover, either in the Fetch itself or for checkNativeEpoch.
+		// The last fetched epoch began with or after the failover, so only the broker knows where it ends. The Fetch or checkNativeEpoch
+		// checks it with the broker.
 		last = -1
 	}
 	return p.log.Log.CheckFetch(epoch.FetchCheck{
@@ -290,8 +292,9 @@ func (f *fetch) resume(p *fetchPart, done func()) {
 	f.lookUpInBudget(p, f.seek, done)
 }
 
-// mayResumeAt reports whether the read may begin at the broker's offset at, which the connection has cached for the client's offset. A
-// cached offset can be unsafe if an earlier read skipped hidden batches to reach it.
+// mayResumeAt reports whether a read may begin at the broker offset that the connection has cached for the client's position. An earlier
+// read may have skipped hidden batches to reach that offset. Reusing the offset can then be unsafe, because an unclean election may have
+// replaced those batches with clients' records.
 func (f *fetch) mayResumeAt(p *fetchPart, c *cursor, at int64) bool {
 	switch {
 	case f.rounds > 0:
@@ -301,8 +304,8 @@ func (f *fetch) mayResumeAt(p *fetchPart, c *cursor, at int64) bool {
 		// get past them.
 		return true
 	}
-	// An offset that skips hidden batches among the records written since the failover is valid for one request only. After an unclean
-	// election, clients' records may replace the hidden batches.
+	// The cached offset must not be reused if the earlier read skipped hidden batches that were written after the failover. An unclean
+	// election may have replaced those batches with clients' records.
 	return !p.skipsHiddenNative(at)
 }
 
@@ -331,7 +334,8 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 			case p.offset < start:
 				f.recheckPosition(p, done) // The offset seems to lie below the log start (H12).
 			case nativeSpan(p.log.Log) != nil:
-				f.locate(p, r, -1, done) // The broker knows the end, and checks the offset against it.
+				// The partition has failed over, so the broker itself checks the offset against the log's end.
+				f.locate(p, r, -1, done)
 			case p.offset <= max(endBelow(p.log, r.end).position, p.log.Log.Open().VStart):
 				f.locate(p, r, -1, done) // The log is known to reach the offset, so the log's end need not be read.
 			default:
@@ -351,8 +355,8 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 	})
 }
 
-// readersNeedingLookup returns the log readers of the partitions for which the connection has no cached broker offset. It includes the
-// partitions whose cached offset an imminent failover will invalidate.
+// readersNeedingLookup returns the log readers of the partitions for which the client's offset must still be translated to the broker's.
+// These are the partitions without a cached translation, and those whose imminent failover will invalidate the cache.
 func (f *fetch) readersNeedingLookup() (readers []*logReader) {
 	for _, p := range f.parts {
 		if !p.mirror {
@@ -370,8 +374,9 @@ func (f *fetch) readersNeedingLookup() (readers []*logReader) {
 	return readers
 }
 
-// locate sets the broker's offset to read from, and caches it for the connection. seen is the client-visible end offset if the caller has
-// read it, and otherwise -1.
+// locate translates the client's offset to the broker's offset to read from. It caches the result for the connection's next Fetch. The
+// parameter seen is the log's end as clients see it, or -1 if unknown. Later responses on the connection report a high watermark of at
+// least that end.
 func (f *fetch) locate(p *fetchPart, r *logReader, seen int64, done func()) {
 	found := func(at int64, code int16) {
 		p.p = at
@@ -439,8 +444,9 @@ func (f *fetch) rereadBounds(p *fetchPart, r *logReader, done func()) {
 	})
 }
 
-// checkNativeEpoch has the broker check the client's last fetched epoch, if that epoch belongs to records written since the failover. If
-// the check passes or isn't needed, checkNativeEpoch calls checkAndLocate.
+// checkNativeEpoch checks whether the client's log has diverged after the failover. If the client's last fetched epoch began with or after
+// the failover, checkNativeEpoch requests that epoch's end from the broker. Unless that shows an error or a divergence, it goes on to
+// validate and translate the client's offset (checkAndLocate).
 func (f *fetch) checkNativeEpoch(p *fetchPart, r *logReader, e logEnds, start int64, done func()) {
 	if nativeSpan(p.log.Log) != nil && !p.refusalChecked {
 		// An offset above the high watermark may still be in range. The broker decides that.
@@ -469,8 +475,8 @@ func (f *fetch) checkNativeEpoch(p *fetchPart, r *logReader, e logEnds, start in
 	})
 }
 
-// checkAndLocate checks the client's position against the given log start and ends. It then looks up the broker's offset, or refuses the
-// partition.
+// checkAndLocate checks the client's position against the log's start offset and its end offsets e. If the position is valid,
+// checkAndLocate translates it to the broker's offset to read from. Otherwise it sets an error or a diverging epoch for the partition.
 func (f *fetch) checkAndLocate(p *fetchPart, r *logReader, e logEnds, start int64, done func()) {
 	result, split := p.check(e, start)
 	c := f.x.State().cursor(p.partKey, p.log)
@@ -486,8 +492,8 @@ func (f *fetch) checkAndLocate(p *fetchPart, r *logReader, e logEnds, start int6
 		f.locate(p, r, e.virtual, done)
 		return
 	case epoch.FetchNotAvailable:
-		// Clients may have seen this offset before, and the log was not truncated. The client waits at the log's end until the records have
-		// been mirrored again.
+		// The offset is above the log's end, but clients may have seen it before, for example if the destination has since lost records.
+		// The mirror will copy those records again, so the client waits at the log's end.
 		f.locate(p, r, e.virtual, done)
 		return
 	case epoch.FetchUnknownEpoch:

@@ -8,9 +8,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// fitToBudget drops the selected batches that don't fit into the response. The mirror stores some batches re-encoded, with their records
-// renumbered. The size of such a batch is known only after a worker goroutine has restored its source form. The worker gets copies of the
-// batches, because the response's buffer may be released before the worker finishes.
+// fitToBudget drops the batches that don't fit into the client's response.
+//
+// If a source batch has gaps between its offsets, the mirror stores it with consecutive offsets (renumbered). Such a batch must be decoded
+// back to the original before its size is known. A worker goroutine does that. It gets copies of the batches, because the response's buffer
+// may be released before it finishes.
 func (f *fetch) fitToBudget(p *fetchPart, out *batchSelection, done func()) {
 	room := f.budgetFor(p)
 	slow := false
@@ -36,8 +38,8 @@ func (f *fetch) fitToBudget(p *fetchPart, out *batchSelection, done func()) {
 	})
 }
 
-// takeBatches subtracts the selected batches from the budget until the budget is used up. It also restores the source form of the batches
-// that fitToBudget has copied.
+// takeBatches keeps as many of the batches in out as fit into room, the bytes left in the response. If the mirror has re-encoded a batch,
+// takeBatches first decodes it back to the batch that the source has.
 func (p *fetchPart) takeBatches(r *protocol.Recoder, out *batchSelection, room byteBudget) (err error) {
 	for i := range out.batches {
 		s := &out.batches[i]
@@ -58,8 +60,8 @@ func (p *fetchPart) takeBatches(r *protocol.Recoder, out *batchSelection, room b
 	return nil
 }
 
-// restore converts a batch whose records the mirror has renumbered back to its source form, as far as the result fits into the budget. It
-// reports whether all records from the client's offset onwards did fit.
+// restore decodes a batch that the mirror has re-encoded, and so recovers the source's original batch or batches. It keeps as many of them
+// as fit into room, the bytes left in the response. It reports whether all records from the client's offset onwards did fit.
 func (p *fetchPart) restore(r *protocol.Recoder, s *selectedBatch, room *byteBudget) (whole bool, _ error) {
 	stored := s.recoded
 	s.recoded = nil
@@ -90,9 +92,9 @@ func (p *fetchPart) restore(r *protocol.Recoder, s *selectedBatch, room *byteBud
 	return whole && err == nil, err
 }
 
-// extendEmptied returns b unchanged, unless b is the last visible batch and the log cleaner has removed all its records. Such a batch has
-// lost its true end offset, but the ledger still has that offset as the log's end. extendEmptied then returns an empty batch that extends
-// to the log's end, so that consumers can reach that end.
+// extendEmptied repairs the end offset of the log's last visible batch. A batch that the mirror has re-encoded keeps its source offsets in
+// its records. So if the log cleaner removes all its records, the batch's true end is lost. extendEmptied then returns an empty batch that
+// extends to the log's end in the ledger, so that consumers can reach that end. It returns any other batch unchanged.
 func (p *fetchPart) extendEmptied(b protocol.Batch, at epoch.Placed) protocol.Batch {
 	if b.NumRecords() > 0 {
 		return b

@@ -15,7 +15,8 @@ import (
 // A span is a range of the log that was either mirrored or written by clients after a failover (native). The ledger's state at the time of
 // the response decides which batches are visible and which are hidden.
 
-// processResponse goes through the broker's response, and sets each partition's outcome for this round.
+// processResponse goes through the broker's Fetch response. It decides for each partition whether there is something to send to the client,
+// or whether the proxy must fetch again.
 func (f *fetch) processResponse() {
 	f.collect()
 	f.budget = byteBudget{int(min(f.q.MaxBytes, max(f.maxRequested, brokerFetchMax))), true}
@@ -82,7 +83,8 @@ func (p *fetchPart) failAndRetry() {
 	p.outcome = outRetry
 }
 
-// processPart sets the outcome of a mirror partition, using the ledger's current state.
+// processPart turns the broker's response for a mirrored partition into records or an error for the client, or marks the partition for
+// another Fetch. It uses the ledger's current state.
 func (f *fetch) processPart(p *fetchPart, done func()) {
 	now := f.h.partition(p.partKey, p.id)
 	raw := p.response
@@ -93,7 +95,8 @@ func (f *fetch) processPart(p *fetchPart, done func()) {
 		done()
 		return
 	case p.decided():
-		// The broker has returned no error, so the client gets the proxy's own error or diverging epoch.
+		// Before it sent the Fetch, the proxy had already chosen an error or a diverging epoch for this partition. The broker has no error
+		// that takes precedence, so the client gets the proxy's.
 		p.fail(p.code)
 		if p.code == 0 {
 			p.response.Diverging = protocol.EpochEnd{Set: true, Epoch: p.diverging.Epoch, EndOffset: p.diverging.Start}
@@ -127,8 +130,9 @@ func (f *fetch) passError(p *fetchPart, raw protocol.FetchPartition, now *ledger
 	// If skipEpochCheck is set, the broker didn't get the client's leader epoch, and so can't have refused it.
 	epochRefused := raw.ErrorCode == kerr.UnknownLeaderEpoch.Code && !p.skipEpochCheck
 	if epochRefused && p.epochInLedger(now) {
-		// Metadata shows clients the newest epoch of the mirrored records, even if the broker has not reached the corresponding epoch. So
-		// the client's epoch is right, and the broker's error would stall the client. The proxy fetches again without the epoch.
+		// The proxy's Metadata responses show at least the newest leader epoch of the mirrored records. Translated for the broker, that
+		// epoch can be higher than the broker's current one. So the client is right, and the broker's error would only stall it. The proxy
+		// fetches again without the epoch.
 		p.skipEpochCheck = true
 		p.failAndRetry()
 		return
@@ -143,8 +147,8 @@ func (f *fetch) passError(p *fetchPart, raw protocol.FetchPartition, now *ledger
 	}
 }
 
-// epochInLedger reports whether the client has sent a current leader epoch that is at most the newest epoch in the ledger's leader epoch
-// history. now is nil if the partition can't be served.
+// epochInLedger reports whether the client has sent a current leader epoch, and the ledger's epochs have reached it. The parameter now is
+// the partition's present ledger state, or nil if the partition can't be served.
 func (p *fetchPart) epochInLedger(now *ledger.Partition) bool {
 	return now != nil && p.currentEpoch >= 0 && p.currentEpoch <= now.Log.Chain.Newest()
 }
@@ -185,7 +189,9 @@ func (p *fetchPart) invalidatedBy(now *ledger.Partition) bool {
 // about the log that clients see. So recheckPosition checks the client's position first (H12).
 func (f *fetch) outOfRange(p *fetchPart, done func()) {
 	f.x.State().cursor(p.partKey, p.log).reset()
-	if p.refusalChecked { // A second refusal comes from a lagging follower, or from a leader that has lost the end of its log.
+	if p.refusalChecked {
+		// The broker has refused the position again, although the proxy found it valid after the first refusal. So the broker is a lagging
+		// follower, or a leader that has lost the end of its log.
 		p.fail(retryLater)
 		done()
 		return
@@ -218,7 +224,7 @@ type selectedBatch struct {
 type batchSelection struct {
 	batches []selectedBatch
 	next    int64 // the broker's offset at which the next read begins
-	prevEnd int64 // the client-visible offset at which the batch before next ends, or -1 if unknown
+	prevEnd int64 // prevEnd is the client-visible end offset of the batch that precedes the next read, or -1 if unknown.
 	// blocked is set if the next batch may not be returned to the client yet.
 	blocked  bool
 	full     bool // the next batch doesn't fit into the response
@@ -237,7 +243,9 @@ func (p *fetchPart) selectBatches(records []byte) batchSelection {
 		w = l.Walk(p.prevEnd, true)
 	}
 	w.Lenient(confirmedEnd(p.log))
-	if p.inJump { // The client's offset is a broker's offset, so it can't be compared with the source offsets in the batch headers.
+	if p.inJump {
+		// After a detach, this client fetches by the broker's own offsets. They can't be compared with the source offsets in the batch
+		// headers.
 		w = l.Walk(0, false).Lenient(maxOffset)
 	}
 
@@ -293,7 +301,8 @@ func (p *fetchPart) selectBatches(records []byte) batchSelection {
 		}
 		if n := len(out.batches); n > 0 {
 			if n == 1 && out.batches[0].at.VEnd <= p.offset && at.V <= p.offset {
-				// The first batch, whose records the mirror has renumbered, turns out to end below the requested offset.
+				// The first batch ends before the requested offset, so it is dropped. That wasn't known earlier, because the mirror has
+				// re-encoded the batch, and its header doesn't show its true end.
 				out.batches = out.batches[:0]
 			} else if at.Span != out.batches[0].at.Span {
 				// A response holds batches of only one range of the log (span). Otherwise an aborted transaction in one range would make
@@ -330,8 +339,8 @@ func (f *fetch) buildResponse(p *fetchPart, raw protocol.FetchPartition, done fu
 	f.detectOpenTxn(p, raw)
 	out := p.selectBatches(records)
 	if p.fromUncommitted && len(out.batches) > 0 && p.log.Log.Spans[out.batches[0].at.Span].Kind == epoch.Native {
-		// Clients have written these batches, and their transactions may abort. The read_uncommitted request could give a read_committed
-		// consumer aborted records. So the next round reads with the client's own isolation level (H16).
+		// The proxy has fetched with read_uncommitted for a read_committed consumer, which is safe only for mirrored batches. But these
+		// batches were written by clients, and their transactions may abort. So the proxy fetches again with read_committed (H16).
 		f.x.State().cursor(p.partKey, p.log).readUncommitted = false
 		p.readUncommitted = false
 		p.failAndRetry()
@@ -362,14 +371,15 @@ func (f *fetch) buildResponse(p *fetchPart, raw protocol.FetchPartition, done fu
 	})
 }
 
-// checkNewLeader checks that a new leader has lost no records from before the failover (H4, F5). pe is that leader's epoch at the broker.
-// All connections share the result, so each new leader epoch costs one request.
+// checkNewLeader checks that a leader elected after the failover still has all records from before the failover. An unclean election can
+// lose them (H4, F5). pe is that leader's epoch, as the broker numbers it. All connections share the result, so each new leader epoch costs
+// one request.
 func (f *fetch) checkNewLeader(p *fetchPart, pe int32, done func(code int16)) {
 	s := nativeSpan(p.log.Log)
 	c := f.h.indexes.get(p.partKey, p.log)
 	switch {
 	case s == nil || pe <= s.PEpoch:
-		// The partition has not failed over, or none of the batches was written under a later leader than the one at the failover.
+		// No check is needed, because the partition has not failed over, or the fetched batches show no leader change since the failover.
 		done(0)
 		return
 	case pe <= c.markLeaderChecked(0):
@@ -393,7 +403,8 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out batchSelec
 	for i := range out.batches {
 		s := &out.batches[i]
 		if s.at.VEnd <= p.offset {
-			continue // A batch whose records the mirror has renumbered turned out to end below the requested offset.
+			// The batch ends before the requested offset. The mirror had re-encoded the batch, so its end was known only after decoding.
+			continue
 		}
 		end = s.at.VEnd
 		if s.recoded != nil {
@@ -419,15 +430,15 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out batchSelec
 		to = -1
 	}
 
-	// noBatches means that there is no batch for the consumer at all, not even one that is blocked or doesn't fit.
+	// noBatches is set if there is nothing to send, and no batch was left out because it must wait or doesn't fit.
 	noBatches := len(pieces) == 0 && !out.blocked && !out.full
 	switch {
 	case len(pieces) == 0 && to >= 0:
-		// The consumer's position is in a hole, and a marker advances it to the hole's end.
+		// The consumer's position is in a hole. The proxy makes up a transaction marker that moves the consumer to the hole's end.
 		pieces = append(pieces, p.holeMarker(c, out, to))
 	case noBatches && p.endAfterLastRecord(raw.HighWatermark) >= 0:
-		// The consumer has received all records, but the source's log ends in markers or aborted records, which are not copied. A marker
-		// advances the consumer to the source's end offset, which it would otherwise never reach (H11).
+		// The consumer has received all records, but the source's log ends in a hole. The proxy makes up a transaction marker that moves
+		// the consumer to the source's end offset, which it would otherwise never reach (H11).
 		end = p.endAfterLastRecord(raw.HighWatermark)
 		pieces = append(pieces, p.endMarker(c, out, end))
 	case len(pieces) > 0:
@@ -439,10 +450,13 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out batchSelec
 		c.advance(readPosition{end, out.next, out.prevEnd})
 		c.seen = max(c.seen, end)
 	case out.blocked:
-		// The next batch may not be returned yet, so the consumer waits before that batch.
+		// The proxy must not return the next batch yet, for example because an earlier batch is missing. The consumer waits before that
+		// batch.
 		p.outcome = outBlocked
 		c.advance(readPosition{p.offset, out.next, out.prevEnd})
-		if out.prevEnd < 0 { // The broker's offset came from a look-up, and the next try must repeat the look-up.
+		if out.prevEnd < 0 {
+			// The previous batch's end is unknown, so the search for the broker's offset may have landed beyond a missing batch. The cached
+			// offsets are dropped, so that the next try searches again.
 			c.dropPositions()
 			f.h.indexes.get(p.partKey, p.log).forget()
 		}
@@ -451,11 +465,12 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out batchSelec
 		p.outcome = f.afterHiddenBatches(p, c, out.next)
 		c.advance(readPosition{p.offset, out.next, out.prevEnd})
 	case c.readUncommitted && f.q.IsolationLevel != 0 && !p.readUncommitted:
-		// An open transaction blocks the consumer, and the partition has not yet been read with read_uncommitted (H16).
+		// A producer that bypasses the proxy has left a transaction open, which blocks the consumer. Mirrored records are all committed, so
+		// the proxy fetches again with read_uncommitted (H16).
 		p.outcome = outRetry
 	case p.skipsHiddenNative(p.p):
-		// The read began after hidden batches. After an unclean election, clients' records may replace those batches, so the next read must
-		// look its offset up again.
+		// This read has skipped hidden batches that were written after the failover. An unclean election may remove them, and clients' new
+		// records would take their place. So the cached read position is dropped.
 		c.dropPositions()
 	}
 
@@ -479,8 +494,8 @@ func (p *fetchPart) setWatermarks(raw protocol.FetchPartition, out batchSelectio
 		hw = max(hw, known.v) // The broker's high watermark can't simply be shifted, because it also counts hidden batches (H14).
 	}
 	if raw.HighWatermark >= open.PStart && p.log.Record.Shadow == nil {
-		// The log's newest range may begin after a hole, before the ledger has any progress for that range. The end is at least the range's
-		// start.
+		// The ledger says at which offset mirroring has last resumed (VStart). If a hole precedes that offset, the last known record ends
+		// lower. The high watermark must still be at least that offset.
 		hw = max(hw, open.VStart)
 	}
 	_, ofSource := sourceEnd(p.log, raw.HighWatermark, hw)
@@ -500,10 +515,12 @@ func (p *fetchPart) setWatermarks(raw protocol.FetchPartition, out batchSelectio
 
 	if len(out.batches) > 0 {
 		if s := l.Spans[out.batches[0].at.Span]; s.Kind == epoch.Native {
-			// A span is a range of the log that was mirrored, or written by clients. Only the aborted transactions of the batches' own span
-			// are listed. No transaction is open where a span begins or ends (H9), so the abort marker of another span's transaction is not
-			// in this span. If such a transaction were listed, the client would drop the same producer's records in this span (M10). The
-			// exception is a span that directly continues the previous span, and so inherits its transactions.
+			// The log consists of ranges (spans) that were either mirrored or written by clients, and the response's batches all lie in one
+			// span. Only the aborted transactions that began in this span are listed. Any other transaction has its abort marker outside
+			// the span (H9), so the client would drop that producer's valid records (M10).
+			//
+			// The exception is the span that a detach begins. Transactions can continue into it, so those of the previous span are listed
+			// too.
 			limit := maxOffset
 			if i := out.batches[0].at.Span; i+1 < len(l.Spans) {
 				limit = l.Spans[i+1].PStart
@@ -580,8 +597,8 @@ func (f *fetch) detectOpenTxn(p *fetchPart, raw protocol.FetchPartition) {
 		return
 	}
 	if f.h.clientsOf(p.log).RoleOf(p.log).FailoverDue() {
-		// A switch to this cluster is decided. Another instance may already have read the failover from the ledger, and then lets clients
-		// write.
+		// A switch is moving the clients to this cluster, and another instance may already let them write. So the open transaction may be a
+		// legitimate client's.
 		return
 	}
 

@@ -5,9 +5,9 @@ import (
 	"math/rand/v2"
 )
 
-// The proxy itself keeps every fetch session that has or had a mirror partition, by the rules of KIP-227 and Kafka's FetchSession.scala.
-// The broker can't keep such a session, because an incremental response depends on what the client has received, and only the proxy knows
-// that (M3).
+// If a fetch session has ever included a mirrored partition, the proxy manages the session in place of the broker. It follows KIP-227 and
+// Kafka's FetchSession.scala. An incremental response depends on what the client has received. The broker doesn't know that, because the
+// proxy removes hidden batches and changes offsets (M3).
 
 // These session epochs have a special meaning (see Kafka's FetchMetadata).
 const (

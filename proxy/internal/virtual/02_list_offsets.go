@@ -34,7 +34,9 @@ type offsetLookup struct {
 	key       partkey.Key
 	timestamp int64
 	current   int32
-	isolation int8 // the client's isolation level for a STOPPED partition, otherwise read_uncommitted
+	// isolation is the client's isolation level if the partition has failed over. Otherwise it is read_uncommitted, because only committed
+	// records are mirrored.
+	isolation int8
 	log       *ledger.Partition
 	before    mirrorProgress // the mirror's progress when the request arrived
 	raw       kmsg.ListOffsetsResponseTopicPartition
@@ -129,7 +131,8 @@ func (h *Handlers) handleListOffsets(x Exchange, version int16, body []byte) {
 	}
 }
 
-// prepare sends, for all partitions together, the requests that each look-up would otherwise send by itself (lookup_bounds.go).
+// prepare gets what the translation of the offsets needs from the broker: the logs' starts and ends, and the checks for lost records. It
+// does so for all partitions at once, to save round trips.
 func (f *listOffsets) prepare(done func()) {
 	var checks []*nativeCheck
 	var readers []*logReader
@@ -215,9 +218,10 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 	}, next)
 }
 
-// fencedSince reports whether a client's current leader epoch is outdated. current is -1 if the client sends no epoch. was is the
-// partition's ledger entry when the request went to the broker, and now is the present entry. Clients see the broker's epoch plus Bump, and
-// a truncation or a failover raises Bump.
+// fencedSince reports whether the current leader epoch in a client's request is outdated. The epoch is -1 if the client sent none. The
+// other two parameters are the partition's ledger state when the request went to the broker, and its state at present.
+//
+// Clients see the broker's epoch plus a number (Bump), which a truncation or a failover raises.
 func fencedSince(was, now *ledger.Partition, current int32) bool {
 	if _, ok := physicalEpoch(now, current); !ok {
 		return true // The epoch is lower than Bump, so the client has it from before Bump was raised.
@@ -254,8 +258,8 @@ func (l *offsetLookup) fail(code int16) {
 	l.out.LeaderEpoch = -1
 }
 
-// setResult sets the partition's result. The epoch must come from the ledger's leader epoch history, because OffsetForLeaderEpoch may not
-// find the epoch that Metadata shows (M13).
+// setResult sets the partition's ListOffsets result. The epoch must be one in the ledger's leader epoch history, because the client may
+// look it up with OffsetForLeaderEpoch. The epoch in Metadata responses won't do, because that history may not contain it (M13).
 func (l *offsetLookup) setResult(v, timestamp int64, epoch int32) {
 	l.fail(0)
 	l.out.Offset = v
@@ -284,9 +288,11 @@ func (f *listOffsets) earliest(l *offsetLookup, r *logReader, physical int64, ne
 	})
 }
 
-// untrimmedStart returns the log start v as clients see it, without reading the log. physical is the broker's log start. ok is true only if
-// the client requested the log start, and the ledger alone determines that offset and its epoch. Saving the read matters, because some
-// clients send a separate request for each partition's start.
+// untrimmedStart returns the log start that clients see, if the broker has deleted no visible batch yet. The ledger then has the start and
+// its leader epoch, so the log need not be read. That matters because some clients send a separate request for each partition's start.
+//
+// The parameter physical is the broker's log start. ok is false if the log must be read after all, or if the client didn't request the log
+// start.
 func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, ok bool) {
 	if l.timestamp != protocol.TimestampEarliest {
 		return 0, false
@@ -304,8 +310,9 @@ func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, 
 	return v, s == nil || v < s.VStart
 }
 
-// startInNative sets the result when the first visible offset v lies among the records written since the failover. The epoch in the
-// broker's result belongs to an earlier, hidden batch. So startInNative reads the epoch from the batch at v.
+// startInNative sets the ListOffsets result for the log start v, if the first visible record was written after the failover. The broker's
+// log begins earlier, with a hidden batch, and the broker has returned that batch's leader epoch. So startInNative reads the right epoch
+// from the batch at v.
 func (f *listOffsets) startInNative(l *offsetLookup, r *logReader, s *epoch.Span, v int64, next func()) {
 	p, pe := s.PStart+v-s.VStart, s.PEpoch
 	r.scan(l.log.Log, p, r.end, probeBytes, func(_ protocol.Batch, e epoch.Batch) bool {
@@ -371,7 +378,8 @@ func (f *listOffsets) atTime(l *offsetLookup, r *logReader, p, ts int64, indexed
 					case code != 0:
 						l.fail(code)
 						next()
-					case !ok: // An earlier batch was lost before this batch was written, so consumers never reach this batch (H2).
+					case !ok:
+						// A batch is missing before this one. The proxy stops consumers at such a gap, so they can't read this batch (H2).
 						l.setResult(-1, -1, -1)
 						next()
 					default:
@@ -381,8 +389,9 @@ func (f *listOffsets) atTime(l *offsetLookup, r *logReader, p, ts int64, indexed
 			case indexed:
 				f.atTime(l, r, h.at.PEnd, ts, true, next)
 			default:
-				// The broker has found a hidden record, and the next visible batch is older than ts. The search goes on in the time index,
-				// because every look-up would otherwise scan the log from this offset (M8).
+				// The broker's ListOffsets result was a hidden record, and the next visible batch is older than ts. So the search must go
+				// on through the log. It uses the proxy's cached time index, so that later requests need not scan the same batches again
+				// (M8).
 				f.extendTimeIndex(l, r, p, func(x *timeIndex, code int16) {
 					if code != 0 {
 						l.fail(code)
@@ -412,7 +421,8 @@ func (f *listOffsets) maxTimestamp(l *offsetLookup, r *logReader, p, ts int64, n
 				l.fail(code)
 				next()
 			case ok && !h.head.Control && h.batch.NumRecords() > 0:
-				// For a compressed batch, an older broker may return the batch's last offset.
+				// The broker's offset may be inexact: for a compressed batch, an older broker may return the batch's last offset. So the
+				// whole batch is searched for the timestamp.
 				f.recordAt(l, h, next, func(delta, t int64) bool { return t >= ts && h.at.P+delta >= r.start })
 			default:
 				f.extendTimeIndex(l, r, r.start, func(x *timeIndex, code int16) {
@@ -451,8 +461,9 @@ func (f *listOffsets) extendTimeIndex(l *offsetLookup, r *logReader, from int64,
 	}, func(end scanEnd) { done(x, end.code) })
 }
 
-// recordAt sets the result to the first record in a visible batch for which want returns true, or to -1. want runs on a worker goroutine,
-// and gets each record's stored offset delta and timestamp.
+// recordAt searches the batch h for the first record that the function want accepts. It stores that record's offset as the ListOffsets
+// result, or -1 if there is none. want runs on a worker goroutine. It gets each record's timestamp, and its offset delta in the broker's
+// log.
 func (f *listOffsets) recordAt(l *offsetLookup, h visibleBatch, next func(), want func(delta, timestamp int64) bool) {
 	b := protocol.Batch(bytes.Clone(h.batch))
 	least := l.log.Log.Start // the log start may lie inside the batch
@@ -492,8 +503,8 @@ func (f *listOffsets) reply() {
 	replyKmsg(f.x, f.resp)
 }
 
-// withBounds makes sure that r has the log's start and end, and afterwards calls the parameter then. If the bounds can't be read,
-// withBounds fails the look-up and calls next instead.
+// withBounds makes sure that r has the log's start and end. On success, it calls the last callback. On failure, it sets the partition's
+// error and calls the callback next, which goes on to the next partition.
 func (l *offsetLookup) withBounds(r *logReader, next, then func()) {
 	r.bounds(func(code int16) {
 		if code != 0 {

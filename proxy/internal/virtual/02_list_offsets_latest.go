@@ -16,17 +16,18 @@ type mirrorProgress struct {
 	tail       ledger.Tail
 }
 
-// latest sets the result to the client-visible end of the records below the broker's high watermark hw. Mirrored records have no open
-// transactions, so both isolation levels normally get the same end. But a client that has moved from the source may already have received a
-// higher end there, and then gets that end.
+// latest sets the ListOffsets result to the log's end as clients see it, given the broker's high watermark hw. Mirrored records have no
+// open transactions, so both isolation levels normally get the same end. If a switch has moved the client from the source, the ledger may
+// have the source's end at that switch. The result is never below that end.
 func (f *listOffsets) latest(l *offsetLookup, r *logReader, hw int64, next func()) {
-	// A detach can make the offsets that clients see jump forward to the broker's own. s is the range that clients wrote between the
-	// failover and that jump, or nil if there was no jump. PStart and PEnd are the range's bounds in the broker's offsets.
+	// A detach can make the offsets that clients see jump forward, so that they equal the broker's offsets. s is the part of the log that
+	// clients wrote just before this jump, or nil if there was no jump. Its bounds PStart and PEnd are the broker's offsets.
 	s := l.log.Log.Continued()
 	beforeJump := s != nil && s.PStart <= hw && hw < s.PEnd
 	if beforeJump && l.isolation != 0 {
-		// For read_committed, hw is the last stable offset. A transaction that began before the jump keeps hw within s, so hw must be
-		// translated like the offsets in s. The code below would treat such a low hw as a sign of lost records, and refuse the request.
+		// For read_committed, hw is the last stable offset. It lies before the detach's jump in offsets, because a transaction from before
+		// the jump is still open. So hw is translated like any offset from before the jump. The code below would wrongly conclude that
+		// records were lost.
 		v := l.log.Log.NativeAt(hw)
 		l.setResult(v, -1, l.log.Log.Chain.At(v))
 		next()
@@ -52,46 +53,48 @@ func (f *listOffsets) latest(l *offsetLookup, r *logReader, hw int64, next func(
 	})
 }
 
-// leaderChanged reports whether the partition's leader has changed since the log's newest range (span) began, according to the epoch in the
-// broker's result.
+// leaderChanged reports whether the broker's ListOffsets result shows a leader change since mirroring last resumed, or since the failover
+// if there was one.
 func (l *offsetLookup) leaderChanged() bool { return l.raw.LeaderEpoch > l.log.Log.Open().PEpoch }
 
-// snapshotAt returns the partition's ledger state, with a mirroring progress that is consistent with the broker's high watermark hw.
+// snapshotAt returns a copy of the partition's ledger state, from which to compute the log's end. It leaves out mirroring progress that is
+// newer than the broker's high watermark hw, or that a leader change has outdated.
 func (l *offsetLookup) snapshotAt(hw int64) *ledger.Partition {
 	p := *l.log
-	// The mirror's newest progress in the ledger (Checkpoint) may be ahead of the broker's response. The progress from when the request
-	// arrived is then used, because only that counts the source's markers after the records below hw.
+	// A checkpoint is the mirror's progress in the ledger, including any hole at the end of the source's log. A checkpoint beyond hw can't
+	// be used, and without one the end offset could fall. So the older checkpoint from the request's arrival is used.
 	if p.Checkpoint != nil && p.Checkpoint.P > hw {
 		p.Checkpoint = l.before.checkpoint
 	}
-	// After a leader change, the end in the mirroring instance's memory is ignored. That end may count batches that are hidden until they
-	// are written again (H31), and no other instance shows those batches.
+	// The instance that mirrors the partition has the log's end in memory (Live). After a leader change, that end may include batches
+	// written under the new leader epoch. These are hidden until the mirror has written them again (H31), so that end is ignored.
 	if l.leaderChanged() {
 		p.Live = nil
 	}
 	return &p
 }
 
-// endAt returns the end offset to report for a log whose records below hw end at the client-visible offset reached. known is false if
-// clients may already have received a higher end.
+// endAt returns the end offset to report to the client. The parameter reached is the client-visible offset after the last record below the
+// high watermark hw. The result is higher if the log ends in a hole. known is false if clients may already have received a higher end.
 func (l *offsetLookup) endAt(p *ledger.Partition, hw, reached int64) (end int64, known bool) {
 	open := p.Log.Open()
 	if open.Kind != epoch.Mirrored || p.Record.Shadow != nil {
 		return reached, true
 	}
 	_, end = sourceEnd(p, hw, reached)
-	// The log's newest range may begin after a hole, before the ledger has any progress for that range.
+	// The end is at least the offset at which mirroring has last resumed (VStart). If a hole precedes that offset, the last known record
+	// ends lower.
 	end = max(end, reached, open.VStart)
-	// If the client has no right to read the log, the end comes from this instance's memory, as it was when the request arrived. The result
-	// would otherwise fall back to the older end in the ledger.
+	// Finding the exact end takes a Fetch, which this client's ACLs forbid. The ledger's end may be seconds old. So the newer end is used
+	// that this instance's mirror had reached when the request arrived.
 	if t := l.before.tail; l.reader.denied && t.Known && t.PEnd <= hw {
 		end = max(end, t.VEnd)
 	}
 	if l.leaderChanged() {
 		return end, true // The new leader may really have fewer records.
 	}
-	// If the mirror writes with acks=1, its progress in the ledger can be ahead of the high watermark. If a hole lies between the two,
-	// clients may already have received the hole's end. The end is then reported as unknown.
+	// If the mirror writes with acks=1, the progress in the ledger (cp) can be ahead of the high watermark. A hole may lie between the two.
+	// An earlier response may then have reported the hole's end, which is higher than this result. So the end is reported as unknown.
 	cp := checkpointOf(p)
 	return end, cp == nil || cp.P <= hw || cp.V-end <= cp.P-hw
 }

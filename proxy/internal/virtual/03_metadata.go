@@ -18,8 +18,8 @@ func (h *Handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) in
 	if id != [16]byte{} && !p.Record.TopicID.IsZero() {
 		if _, alias := h.topicByAlias(id); id != [16]byte(p.Record.TopicID) && !alias {
 			h.replaced.Store(name, p.Record.TopicID)
-			// The topic was recreated. The new topic must not begin with a raised epoch, because clients would ignore the lower epoch that
-			// follows.
+			// The topic was recreated, and the ledger still describes the old topic. So the epoch is not raised. A raised epoch would drop
+			// again once the ledger is updated, and clients ignore metadata with a lower epoch.
 			return pe
 		}
 		h.replaced.Delete(name) // If a broker reported another id earlier, that broker was only lagging.

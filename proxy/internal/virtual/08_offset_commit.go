@@ -23,7 +23,8 @@ type offsetCommit struct {
 	refused map[partkey.Key]int16
 }
 
-// noPartition is higher than any real partition number. It is added to the number of a refused partition.
+// noPartition is higher than any real partition number. To refuse a partition in an offset commit, the proxy adds noPartition to its
+// number. The broker then still authorises the client, but stores no offset for that partition.
 const noPartition = math.MaxInt32/2 + 1
 
 func (c *offsetCommit) add(name string, id [16]byte, partition *int32, offset *int64, epoch *int32) {
@@ -41,14 +42,16 @@ func (c *offsetCommit) add(name string, id [16]byte, partition *int32, offset *i
 	}})
 }
 
-// prepare converts or refuses the request's offsets, and then calls send. If no topic of the request is detached or prepared for a detach,
-// prepare forwards the request unchanged instead.
+// prepare handles the offsets of topics that are detached, or were filled for a later detach. It refuses each such offset or converts it to
+// the brokers' numbering, and then calls send. If the commit has no such topic, prepare forwards it unchanged instead.
 func (c *offsetCommit) prepare(left time.Duration, send func()) {
 	if left > 0 && c.numberingUnknown() {
 		c.x.After(switchPoll, func() { c.prepare(left-switchPoll, send) })
 		return
 	}
-	c.x.OnEnd(c.h.writes.begin()) // The write must be registered before the ledger is read.
+	// A detach waits for the commits in h.writes. This commit is added before the ledger is read, so either the detach waits for the
+	// commit, or the commit sees the detach.
+	c.x.OnEnd(c.h.writes.begin())
 	var open []*groupOffset
 	for _, o := range c.all {
 		switch step := c.h.detachStep(o.topic); {

@@ -12,8 +12,8 @@ import (
 // offsetFetchGroups is the first version of OffsetFetch that can name several groups.
 const offsetFetchGroups = 8
 
-// handleOffsetFetch serves an OffsetFetch. For topics that were detached with same_offsets, it converts the groups' stored offsets to those
-// that the proxy's clients need.
+// handleOffsetFetch serves an OffsetFetch. After a detach with same_offsets, groups store the brokers' offsets. But the proxy's clients see
+// the same offsets only for newer records. So handleOffsetFetch converts a stored offset that refers to a record from before the detach.
 func (h *Handlers) handleOffsetFetch(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrOffsetFetchRequest()
 	if err := protocol.DecodeBody(version, body, q); err != nil {
@@ -23,9 +23,9 @@ func (h *Handlers) handleOffsetFetch(x Exchange, version int16, body []byte) {
 	h.fetchOffsets(x, q, h.now().Add(switchWait))
 }
 
-// fetchOffsets sends the request to the broker, and repeats it if a detach may have run meanwhile. A detach changes the offsets that groups
-// store from the source's numbering to the brokers'. The check must follow the response, because a request for all of a group's offsets
-// lists no topics.
+// fetchOffsets sends an OffsetFetch to the broker, and converts the offsets in the response. A detach rewrites groups' committed offsets,
+// so the request is repeated if a detach may have run meanwhile. That can be checked only after the response, because a request for all of
+// a group's offsets lists no topics.
 func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline time.Time) {
 	version := h.detach.DetachVersion()
 	sendRequest(x, q, func(r *kmsg.OffsetFetchResponse) {
@@ -48,12 +48,13 @@ func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline
 	})
 }
 
-// mayCompareOffsets reports whether the client's application may compare a committed offset with offsets from before the detach, and so
-// needs the old numbering. For example, Kafka Streams restores a table from its source topic up to the group's offset, and would read too
-// far with the brokers' offset.
+// mayCompareOffsets reports whether the client needs a committed offset as it was before a detach renumbered it. That is so if the
+// application compares the offset with other offsets from before the detach. For example, Kafka Streams restores a table by reading up to
+// the group's offset, and a renumbered, higher offset would make it read too far.
 //
-// Such an application commits metadata and requests stable offsets, while tools that measure lag don't request stable offsets (H26).
-// Metadata in an unknown format may be relative to the old offset, so the result is then true for every client.
+// Such an application is recognised by two signs: its offset has metadata, and its request has RequireStable. Tools that measure lag don't
+// set RequireStable (H26). If the metadata has an unknown format, it may be relative to the old offset, so the result is true for every
+// client.
 func mayCompareOffsets(q *kmsg.OffsetFetchRequest, metadata *string) bool {
 	if metadata == nil || *metadata == "" {
 		return false
@@ -61,8 +62,9 @@ func mayCompareOffsets(q *kmsg.OffsetFetchRequest, metadata *string) bool {
 	return q.RequireStable || !translate.ValidAtAnyOffset(*metadata)
 }
 
-// fetchedOffsets lists the mirror partitions' entries in an OffsetFetch response. Refusing an entry fails the whole group. The reason is
-// that clients retry only one partition-level error, the error for a pending transaction.
+// fetchedOffsets lists the mirrored partitions' entries in an OffsetFetch response. Each entry gets a function refuse, for the case that
+// its offset can't be converted now. That function sets the error for the whole group, because the only partition error that clients retry
+// is the one for a pending transaction.
 func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) *groupOffsets {
 	g := &groupOffsets{h: h}
 	if r.Version < offsetFetchGroups {

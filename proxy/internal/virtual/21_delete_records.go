@@ -22,18 +22,20 @@ type partDeletion struct {
 
 	physical int64 // the broker's offset up to which to delete
 	start    int64 // the log start that clients saw before the deletion
-	// storeStart is set if the new log start v must be stored in the ledger, because clients would otherwise see another start. That
-	// happens if the first remaining record is not at v, or if an earlier stored start would override v.
+	// storeStart is set if the requested log start v must be stored in the ledger. Without that, clients would see the offset of the first
+	// remaining record, or a start that an earlier DeleteRecords has stored. storeStart is set only if that differs from v.
 	storeStart bool
 }
 
-// deleteRecords holds the state of one client's DeleteRecords request that includes a mirror topic. Its methods translate the offsets for
-// the broker, or refuse partitions.
+// deleteRecords holds the state of one client's DeleteRecords request that includes a mirrored topic. Its methods translate the offsets for
+// the broker, or refuse partitions. Other topics stay in the request unchanged.
 //
 // A partition that is being mirrored is refused, because the source determines its log start (M7). The broker still gets that partition
-// with offset 0, and so authorises the client but deletes nothing. For a STOPPED partition, the offset is translated to the broker's offset
-// of the same record, or of the next visible record. Ordinary topics stay in the request unchanged. If the new log start can't be derived
-// from the remaining records, it is first stored in the ledger.
+// with offset 0, and so authorises the client but deletes nothing.
+//
+// For a STOPPED partition, the offset is translated to the broker's offset of the same record, or of the next visible record. Clients
+// normally see the first remaining record as the log start. If the requested offset differs from that, as in a hole, it is stored in the
+// ledger before the deletion.
 type deleteRecords struct {
 	h            *Handlers
 	x            Exchange
@@ -105,8 +107,8 @@ func (f *deleteRecords) lookUp(d *partDeletion, next func()) {
 			v, _ = f.h.shownStart(d.key, r.index(d.log), d.log.Record, p, v) // The error is ignored because code already reports it.
 			d.start = start
 			d.code = code
-			// The client requests the log start d.v, and v is the start that the remaining records would show. The two differ, for example,
-			// if d.v lies in a hole. d.v must then be stored in the ledger, or clients would see another start.
+			// After the deletion, clients would see the log start v. That can differ from the offset in the request (d.v), for example if
+			// that offset lies in a hole. The requested offset must then be stored in the ledger.
 			movesStart := code == 0 && d.v > start
 			d.storeStart = movesStart && v != d.v && f.h.putTrim != nil
 			next()
@@ -114,8 +116,8 @@ func (f *deleteRecords) lookUp(d *partDeletion, next func()) {
 	})
 }
 
-// find looks up the broker's offset p up to which to delete, and the client-visible offset v of the record at p. No visible record that the
-// client wants to keep lies below p.
+// find translates the offset in a DeleteRecords request to the broker's offset p. Deleting up to p removes no record that the client wants
+// to keep. The callback also gets v, the offset at which clients see the first remaining record.
 func (f *deleteRecords) find(d *partDeletion, r *logReader, cb func(p, v int64, code int16)) {
 	r.bounds(func(code int16) {
 		if code != 0 {
@@ -142,7 +144,8 @@ func (f *deleteRecords) find(d *partDeletion, r *logReader, cb func(p, v int64, 
 	})
 }
 
-// firstAt searches for the first batch that reaches d.v, beginning at the given broker offset. end is the log's end as clients see it.
+// firstAt searches for the first visible batch that has records at or above the offset in the DeleteRecords request. The search begins at
+// the given broker offset. The parameter end is the log's end as clients see it.
 func (f *deleteRecords) firstAt(d *partDeletion, r *logReader, at, end int64, cb func(p, v int64, code int16)) {
 	r.firstVisible(d.log, at, r.end, func(h visibleBatch, ok bool, code int16) {
 		switch {
@@ -166,8 +169,8 @@ func (f *deleteRecords) firstAt(d *partDeletion, r *logReader, at, end int64, cb
 	})
 }
 
-// authorise handles the deletions whose new log start must be stored in the ledger. It first sends them to the broker with offset 0, so
-// that the broker authorises the client. Then it stores the starts of the deletions that the broker allows.
+// authorise stores new log start offsets in the ledger where that is needed, and then sends the request. Only an authorised client may
+// cause such a ledger write. So authorise first sends the broker a DeleteRecords with offset 0, which checks the ACLs and deletes nothing.
 func (f *deleteRecords) authorise() {
 	probe := *f.q
 	probe.Topics = nil

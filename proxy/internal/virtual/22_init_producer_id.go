@@ -45,12 +45,14 @@ func (h *Handlers) tagProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 	})
 }
 
-// initMoved requests a new producer id to replace the id in q, which the source may have issued.
+// initMoved requests a new producer id for a transactional producer that may have got its present id on the source.
 //
-// A coordinator that doesn't know the transactional id issues a new producer id. A coordinator that knows the transactional id under
-// another producer id responds "fenced". That error is right if a newer producer has started on this cluster. But the coordinator may only
-// remember this same producer, from before it moved away. initMoved detects this case, in which the last transaction on this cluster began
-// before the producer wrote to the source. It then requests a fresh id.
+// If this cluster's coordinator doesn't know the transactional id, it issues a new producer id. If it knows the transactional id under
+// another producer id, it responds "fenced". That error is right if a newer producer has started on this cluster. It is wrong if the same
+// producer used this cluster earlier, moved away, and has now come back.
+//
+// initMoved tells the two cases apart by time. If the last transaction on this cluster began before the producer wrote to the source, the
+// producer has come back. initMoved then requests a fresh id.
 func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 	d := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{*q.TransactionalID}}
 	if _, _, describes := x.UpstreamVersion(d.Key()); !describes {
@@ -95,9 +97,9 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 		requestID()
 		return
 	}
-	// A newer producer with this transactional id has written to the source (W32). If this cluster's coordinator doesn't know the
-	// transactional id, the request is refused. Otherwise the coordinator decides, because it may have issued the producer's id and epoch
-	// itself.
+	// On the source, a newer producer with the same transactional id has fenced this client (W32). But this cluster's coordinator may have
+	// issued the client's producer id and epoch itself. So the request goes to the coordinator if it knows the transactional id, and is
+	// refused otherwise.
 	sendRequest(x, d, func(a *kmsg.DescribeTransactionsResponse) {
 		if len(a.TransactionStates) != 1 || a.TransactionStates[0].ErrorCode != kerr.TransactionalIDNotFound.Code {
 			requestID()
@@ -107,7 +109,8 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 	})
 }
 
-// maxEpochSteps bounds the round trips of ReplyWithUnusedID. librdkafka raises its epoch only after an error.
+// maxEpochSteps limits how many InitProducerId requests ReplyWithUnusedID sends to catch up with a producer's former epoch. Each request
+// raises the epoch by one. A few are normally enough, because librdkafka raises its epoch only after an error.
 const maxEpochSteps = 8
 
 // ReplyWithUnusedID sends the response r to a producer that has moved from the other cluster. If the producer may already have used r's id

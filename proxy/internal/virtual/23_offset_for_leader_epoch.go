@@ -26,9 +26,9 @@ type epochLookup struct {
 	epoch  int32
 	end    int64
 
-	// checkedSpan is the range of the log that clients have written since the failover. It is set only if the request to the broker also
-	// checks that no record below that range was lost. This saves a round trip, which matters because librdkafka sends a separate request
-	// for each partition after a switch.
+	// checkedSpan is the part of the log that clients have written since the failover, or nil. It is set if the forwarded request also
+	// shows whether the broker still has all records before that part. A separate check for lost records is then not needed. The saved
+	// round trip matters, because librdkafka sends a request for each partition after a switch.
 	checkedSpan *epoch.Span
 	ended       bool // a recent failover has ended the requested epoch (see [Handlers.justEnded])
 	ending      bool // a planned switch is about to end the requested epoch (see [Handlers.aboutToEnd])
@@ -57,12 +57,13 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 	h.awaitLastCheckpoint(x, q, 0)
 }
 
-// lastCheckpointWait limits how long a request waits, after a switch is decided, for this instance to read from the ledger where the copy
-// ends.
+// lastCheckpointWait limits how long an OffsetForLeaderEpoch request is delayed during a switch. The request waits until this instance
+// knows the offset at which the copy ends.
 const lastCheckpointWait = time.Second
 
-// awaitLastCheckpoint delays an OffsetForLeaderEpoch request during a switch, until this instance has read from the ledger where each
-// partition's copy ends. [Handlers.aboutToEnd] needs those ends. The delay is at most lastCheckpointWait.
+// awaitLastCheckpoint delays an OffsetForLeaderEpoch request during a switch, until this instance knows the offset at which each
+// partition's copy ends. The last mirrored epoch will end at that offset, so the response needs it. The delay is at most
+// lastCheckpointWait.
 func (h *Handlers) awaitLastCheckpoint(x Exchange, q *kmsg.OffsetForLeaderEpochRequest, waited time.Duration) {
 	for _, t := range q.Topics {
 		for _, part := range t.Partitions {
@@ -77,14 +78,16 @@ func (h *Handlers) awaitLastCheckpoint(x Exchange, q *kmsg.OffsetForLeaderEpochR
 	h.lookUpEpochs(x, q)
 }
 
-// awaitsLastCheckpoint reports whether a switch has irrevocably moved a partition's clients to this cluster, while this instance doesn't
-// know yet where the copy ends. The ledger entry with that end is called the checkpoint. p may be nil.
+// awaitsLastCheckpoint reports whether this instance has yet to read a partition's last checkpoint. A checkpoint is a ledger entry with the
+// mirror's progress, and the last one says where the copy ends. The result is true only after a switch has decided to move the clients to
+// this cluster. p may be nil.
 func (h *Handlers) awaitsLastCheckpoint(p *ledger.Partition) bool {
 	if !p.Prepared() || p.Record.State != epoch.StateMirroring {
 		return false // No switch is about to fail the partition over, or it is no longer being mirrored.
 	}
-	// The switch's decision and the entry with the copy's end lie in different ledger partitions, so this instance may have read only the
-	// decision. If the source is lost, the copy's end is known only after the failover (W35).
+	// The result is true if a switch has decided to move the clients, but the copy's end is not known yet. That has two causes. This
+	// instance may have read only the decision, because the end is stored in another ledger partition. Or the source is lost, so that only
+	// the failover determines the end (W35).
 	return h.clientsOf(p).RoleOf(p).FailoverDue() && !h.switches.CopyComplete(p)
 }
 
@@ -103,8 +106,9 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 			p.LeaderEpoch = 0
 			if l.log != nil {
 				p.CurrentLeaderEpoch = fencingEpoch(l.log, l.current)
-				// The broker returns (-1, -1) if the requested epoch is above the current one. For an epoch written since the failover, the
-				// broker also returns the end offset that the proxy needs.
+				// The requested epoch is translated for the broker by subtracting Bump, the number that the proxy adds to leader epochs. If
+				// the translated epoch is above the broker's current one, the broker returns (-1, -1). If the epoch began with or after the
+				// failover, the proxy also uses the broker's end offset.
 				p.LeaderEpoch = max(l.requested-l.log.Log.Bump, 0)
 				l.native = isNativeEpoch(l.log.Log, l.requested)
 				if l.native {
@@ -137,36 +141,39 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 // validationPeriod is how long consumers may take to validate their positions after a partition's failover.
 const validationPeriod = time.Minute
 
-// justEnded reports whether a client requests the leader epoch that a recent failover has ended. The result then comes from the ledger
-// alone, which saves two requests for each partition. The log start can safely be ignored (F12). It would raise the epoch's end only if
-// records from after the failover were already deleted, and none of those records has the requested epoch.
+// justEnded reports whether an OffsetForLeaderEpoch request is about the leader epoch that a recent failover has ended. The response then
+// comes from the ledger alone, which saves two requests to the broker for each partition.
+//
+// Normally the proxy also reads the log start, because an epoch's end is never reported below it (F12). Here that can be skipped. The log
+// start could exceed the epoch's end only by deleting records from after the failover, and those have later epochs.
 func (h *Handlers) justEnded(l *epochLookup) bool {
 	found, end := l.log.Log.EndOffsetFor(l.requested, epoch.MaxVirtualOffset)
 	native := nativeSpan(l.log.Log)
 	left := l.log.Record.Left
 
-	// native is the range that clients have written since the failover, or nil without a failover. The requested epoch must end exactly
-	// where that range begins. left is the failover's result, which includes its time.
+	// The failover has ended the requested epoch if that epoch ends exactly where clients' writes begin (native.VStart). left.At is the
+	// time of the failover.
 	endedByFailover := native != nil && found == l.requested && end == native.VStart
 	return endedByFailover && left != nil && h.now().Sub(left.At) < validationPeriod
 }
 
-// aboutToEnd reports whether a client requests a leader epoch that the failover of a planned switch is about to end. The client then gets
-// the result that it would get after the failover. Otherwise an epoch without records would be unknown until the failover, and franz-go
-// waits seconds before a retry.
+// aboutToEnd reports whether an OffsetForLeaderEpoch request is about an epoch that a planned switch's failover is about to end. The client
+// then gets the same result as it would after the failover. Without this, the client would get UNKNOWN_LEADER_EPOCH if the epoch has no
+// records, and franz-go waits seconds before a retry.
 func (h *Handlers) aboutToEnd(l *epochLookup) bool {
 	log := l.log.Log
 	if h.switches == nil {
 		// The handlers were created without support for switches.
 		return false
 	}
-	// The failover will end the newest mirrored epoch, and all later epochs below the epoch that Metadata shows now. Once the switch is
-	// decided and the copy's end is known (CopyComplete), the response can't change any more.
+	// The failover will end the newest mirrored epoch. Metadata may show a much higher epoch, and the failover ends all epochs in between
+	// too. Once the switch is decided and the copy's end is known (CopyComplete), the response can't change any more.
 	endedByFailover := l.requested >= max(log.Chain.Newest(), 0) && l.requested < log.Shown(log.Open().PEpoch)
 	return endedByFailover && h.switches.CopyComplete(l.log)
 }
 
-// prepare sends, for all partitions together, the requests that each look-up would otherwise send by itself (lookup_bounds.go).
+// prepare gets what is needed from the broker to find the epochs' ends: the logs' starts and ends, and the checks for lost records. It does
+// so for all partitions at once, to save round trips.
 func (f *epochLookups) prepare(done func()) {
 	var checks []*nativeCheck
 	var readers []*logReader
@@ -181,7 +188,8 @@ func (f *epochLookups) prepare(done func()) {
 		} else {
 			checks = append(checks, &l.check)
 		}
-		// If the broker's log doesn't end where the ledger says, the copy's end in the ledger is not final after all.
+		// l.ending assumes that the coming failover will end the epoch at the copy's end in the ledger. That is certain only if the
+		// broker's log ends there too.
 		l.ending = l.ending && l.raw.EndOffset == checkpointedEnd(l.log)
 		if !l.native && !l.ended && !l.ending {
 			readers = append(readers, l.reader)
@@ -265,7 +273,7 @@ func (f *epochLookups) resolve(l *epochLookup, next func()) {
 		return
 	}
 
-	above := raw.EndOffset < 0 // above is set if the requested epoch, translated for the broker, is above the broker's current epoch.
+	above := raw.EndOffset < 0 // The broker returns -1 if the requested epoch is higher than its current epoch.
 	if spanVersionOf(now) != spanVersionOf(l.log) {
 		// The partition has failed over or failed back since the request was sent to the broker.
 		l.code = retryLater
@@ -276,15 +284,15 @@ func (f *epochLookups) resolve(l *epochLookup, next func()) {
 	f.lookupBudget.run(&l.code, func(next func()) { f.resolveUnchanged(l, above, next) }, next)
 }
 
-// resolveUnchanged determines the result for a partition whose offset mapping in the ledger has not changed since the request was sent to
-// the broker.
+// resolveUnchanged determines one partition's OffsetForLeaderEpoch result. The caller has checked that the mapping between the clients'
+// offsets and the broker's stayed the same while the broker was responding.
 func (f *epochLookups) resolveUnchanged(l *epochLookup, above bool, next func()) {
 	r := l.reader
 	now := l.log
 	raw := l.raw
 	r.dropStaleBounds(now)
-	// After any successful result, the client treats its position as valid under the current leader epoch. So if the broker has lost
-	// records from before the failover, even requests for older epochs get an error until Lockstep has repaired the log.
+	// The check for lost records runs whichever epoch is requested, because after any successful result the client treats its position as
+	// valid. If the broker has lost records from before the failover, the client gets an error until Lockstep has repaired the log.
 	r.recheckNative(&l.check, now, func(code int16) {
 		switch {
 		case code != 0:
@@ -303,16 +311,17 @@ func (f *epochLookups) resolveUnchanged(l *epochLookup, above bool, next func())
 	})
 }
 
-// fromEpochHistory takes the result from the ledger's leader epoch history. If above is set, the requested epoch is above the broker's
-// current epoch.
+// fromEpochHistory looks up the requested epoch's end in the ledger's leader epoch history. If the history lacks the epoch, the client
+// normally gets a retriable error. The parameter above says that the epoch is also higher than the broker's current one. In that case,
+// fromEpochHistory reads the ledger again, and reports the epoch as undefined if it is still missing.
 func (f *epochLookups) fromEpochHistory(l *epochLookup, r *logReader, above bool, next func()) {
 	f.lookUp(l, r, func() {
 		switch {
 		case l.code != 0 || l.end >= 0 || l.requested < 0:
 			next()
 		case !above:
-			// The epoch is possible, but is not in the ledger's history. This instance's copy of the ledger may lag, or the epoch is just
-			// beginning, so the client must retry (H12).
+			// The broker has reached the requested epoch, but the ledger's history doesn't have it. This instance's copy of the ledger may
+			// lag, or the epoch may not be stored yet. So the client must retry (H12).
 			l.code = kerr.UnknownLeaderEpoch.Code
 			next()
 		default:
@@ -351,9 +360,11 @@ func (f *epochLookups) lookUp(l *epochLookup, r *logReader, done func()) {
 	})
 }
 
-// refreshState replaces l.log with the partition's newest ledger state. It returns false if the offset mapping has changed. The refresh is
-// needed because records of a newer epoch may have arrived while the log's end was being read. The old epoch history would count those
-// records as part of the previous epoch.
+// refreshState replaces l.log with the partition's newest ledger state. It returns false if the mapping between the clients' offsets and
+// the broker's has changed.
+//
+// The caller has just read the log's end from the broker, and records of a new leader epoch may have arrived meanwhile. The old ledger
+// state lacks that epoch, and would count those records as part of the previous one.
 func (f *epochLookups) refreshState(l *epochLookup) (ok bool) {
 	now := f.h.partition(l.key, [16]byte{})
 	if now == nil || spanVersionOf(now) != spanVersionOf(l.log) {
@@ -363,8 +374,8 @@ func (f *epochLookups) refreshState(l *epochLookup) (ok bool) {
 	return true
 }
 
-// recheck reads the ledger to its end, and then repeats the look-up. The result (-1, -1) needs this care, because it makes clients reset
-// their position, and makes another cluster's mirror drop its whole log (H12).
+// recheck reads the ledger to its end, and then looks for the requested leader epoch again. An epoch must not be reported as undefined just
+// because this instance lags. That result makes clients reset their position, and makes another cluster's mirror drop its whole log (H12).
 func (f *epochLookups) recheck(l *epochLookup, r *logReader, done func()) {
 	f.h.syncLedger(f.x, func(ok bool) {
 		l.log = f.h.partition(l.key, [16]byte{})

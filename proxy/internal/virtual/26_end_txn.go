@@ -43,14 +43,15 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 			// The Flink job may have read input that was never mirrored. After a successful commit, the job would continue after that
 			// input, and skip the new records at those offsets. So the client gets the coordinator's error (W5).
 		case q.Commit && history.Outcome == producers.Committed:
-			// The source committed the transaction, so the client gets the response that the source would have sent. The producer's next
-			// transaction will be aborted instead.
+			// The source committed the transaction, so the client gets the response that the source would have sent. This cluster's
+			// coordinator still doesn't know the producer, so the producer's next transaction will be aborted.
 			r.ErrorCode = 0
 			r.ProducerID = producers.UndisguiseID(q.ProducerID)
 			r.ProducerEpoch = q.ProducerEpoch + 1
 		case history.Fenced, moved.ReplacesProducer(x.Header()):
 		case q.Commit && sink:
-			// After an abortable error, Flink would drop the transaction and go on (KafkaCommitter.commit).
+			// A Flink sink gets the coordinator's fatal error. After an abortable error, Flink would drop the transaction's records and go
+			// on (KafkaCommitter.commit).
 			x.Log().Warn("a sink commits a transaction whose records may not be here, and is refused so that it skips no input: "+
 				"restore its job from a checkpoint before the loss of the source",
 				"transactional_id", q.TransactionalID)
@@ -83,8 +84,12 @@ const (
 	shortestTxnMillis = 1000
 )
 
-// AbortWithNewID responds to a producer's abort with a new producer id, which it obtains by calling requestID. If the producer's
-// transaction timeout is unknown, AbortWithNewID requests a long timeout, because a short one would abort the producer's transactions.
+// AbortWithNewID responds to the abort of a producer that has moved, and that this cluster's coordinator doesn't know. From EndTxn version
+// 5 on, the response must contain the producer's next id and epoch. AbortWithNewID gets them by passing an InitProducerId request to
+// requestID.
+//
+// That request needs a transaction timeout. If the producer's timeout is unknown, a long one is used, because a short one would abort the
+// producer's transactions.
 func AbortWithNewID(
 	x Exchange,
 	q *kmsg.EndTxnRequest,

@@ -8,7 +8,8 @@ import (
 // UseTxnRecorder sets where the handlers look up the outcomes of transactions that zero_loss protected on the clients' previous cluster.
 func (h *Handlers) UseTxnRecorder(d zeroloss.TxnRecorder) { h.txnRecorder.Store(&d) }
 
-// TxnHistory returns what this cluster has of a transaction that began at the source. ok is false while that is not known yet.
+// TxnHistory reports what became of a transaction that began at the source, such as whether it was committed and its records were mirrored.
+// ok is false if this instance can't tell yet.
 func (h *Handlers) TxnHistory(t producers.Txn) (history producers.TxnHistory, ok bool) {
 	if h.moves == nil {
 		return history, true
@@ -17,8 +18,9 @@ func (h *Handlers) TxnHistory(t producers.Txn) (history producers.TxnHistory, ok
 	return history, outcome != zeroloss.TxnJournalUnread
 }
 
-// txnHistory returns the history and the outcome of a transaction that began at the source. An outcome that zero_loss has stored takes
-// precedence over the transaction markers, because the failover also used the stored outcome.
+// txnHistory reports what became of a transaction that began at the source. The first result is based on the records and markers that the
+// mirror saw. The second is the outcome in the zero-loss journal, if the transaction was protected. That outcome overrides the markers,
+// because the failover followed it too.
 func (h *Handlers) txnHistory(t producers.Txn) (producers.TxnHistory, zeroloss.FailoverOutcome) {
 	if h.failoversPending() {
 		return producers.TxnHistory{}, zeroloss.TxnJournalUnread

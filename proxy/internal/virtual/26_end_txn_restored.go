@@ -8,29 +8,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// A Flink job that is restored from a checkpoint commits the checkpoint's transactions once more, and continues reading at the checkpoint's
-// offsets. Those offsets have no leader epochs. If such an offset lies beyond a partition's mirrored end, new records get the offsets in
-// between, and the job skips them (W5). The job's Fetch looks like any other, so the proxy can only refuse the commit. The job read its
-// input before the source committed the transaction. So the commit is safe if every partition has all records that the source had at that
-// time.
+// This file keeps a restored Flink job from skipping input after a failover (W5). Such a job commits its checkpoint's transactions once
+// more, and resumes reading at the checkpoint's offsets, which have no leader epochs. Suppose that the job had read up to offset 100, but
+// the copy ends at 90. New records then get the offsets 90 to 99, and the job skips them.
+//
+// The job's Fetch looks like any other, so the proxy can only stop the job by refusing the commit. The job read its input before the source
+// committed the transaction. So the proxy allows the commit if every partition has all records that the source had at that time.
 const (
 	// clockSlack allows for the difference between the clocks of Lockstep and the source's brokers, and for the travel time of a response.
 	clockSlack = time.Second
-	// maxRestoreAge limits the age of the checkpoint from which the proxy may require a Flink job to be restored. A failover doesn't
-	// remember older transactions, so the commits of an older Flink checkpoint would be refused too.
+	// maxRestoreAge is the age of the oldest Flink checkpoint to which the proxy may force a job back, by refusing the job's commit. An
+	// older checkpoint would not help, because a failover doesn't remember such old transactions, and their commits would fail.
 	maxRestoreAge = producers.IdleRetention / 2
 )
 
-// possibleLoss identifies a failed-over partition that may be missing records, namely those that the source acknowledged after a given
-// time. The time is zero if unknown. The proxy uses a possibleLoss to decide whether a restored Flink job could skip input.
+// possibleLoss identifies a failed-over partition that may lack the records which the source acknowledged after a given time. The time is
+// zero if unknown. A Flink job that had read those records would resume beyond the copy's end, and so skip new records.
 type possibleLoss struct {
 	key   string
 	since time.Time
 }
 
-// findPossibleLosses looks for failed-over partitions that may be missing records which the source had at the time of a commit. For some
-// partitions, restoring an earlier Flink checkpoint would help, and near is the one furthest behind. far is any partition that is too far
-// behind for that, so that refusing the commit would only stop the job for good.
+// findPossibleLosses looks for failed-over partitions that may lack records which a Flink job has read. The parameter commit is the time at
+// which the source committed the job's transaction. Each result may be nil:
+//   - near is a partition for which restoring the job from an earlier checkpoint would help. If there are several, it is the one that lags
+//     most.
+//   - far is a partition that lags by more than maxRestoreAge, so that no earlier checkpoint would help.
 func findPossibleLosses(view View, commit time.Time) (near, far *possibleLoss) {
 	view.Each(func(p *ledger.Partition) {
 		r := p.Record
@@ -45,7 +48,8 @@ func findPossibleLosses(view View, commit time.Time) (near, far *possibleLoss) {
 		switch {
 		case !may || since.Sub(commit) >= clockSlack:
 		case commit.Sub(since) > maxRestoreAge:
-			if r.Left.At.After(commit) { // A failover before the commit has already reported its own losses.
+			if r.Left.At.After(commit) {
+				// Only a failover after the commit counts. An earlier failover has already reported its own losses.
 				far = &possibleLoss{r.Key(), since}
 			}
 		case near == nil || since.Before(near.since):
@@ -55,8 +59,9 @@ func findPossibleLosses(view View, commit time.Time) (near, far *possibleLoss) {
 	return near, far
 }
 
-// mayHaveReadLostInput reports whether a Flink job may have read input that was never mirrored. Its sink's commit must then be refused,
-// although the transaction's records are on this cluster.
+// mayHaveReadLostInput reports whether a Flink job may have read records on the source that were lost in the failover. Such a job would
+// resume beyond the copy's end, and skip new records. The caller stops the job by refusing its commit, even if the transaction's own
+// records were mirrored.
 func (h *Handlers) mayHaveReadLostInput(x Exchange, id string, history producers.TxnHistory) bool {
 	near, far := findPossibleLosses(h.view, time.UnixMilli(history.CommitMillis))
 	if near != nil {

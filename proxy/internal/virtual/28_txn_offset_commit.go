@@ -6,7 +6,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// handleTxnOffsetCommit converts or refuses the offsets of detached topics in the same way as handleOffsetCommit.
+// handleTxnOffsetCommit serves a TxnOffsetCommit. It converts the offsets of topics that were detached with same_offsets to the brokers'
+// numbering. It refuses the offsets of other detached topics, and of topics whose detach is under way.
 func (h *Handlers) handleTxnOffsetCommit(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrTxnOffsetCommitRequest()
 	c := &offsetCommit{groupOffsets: groupOffsets{h: h}, x: x}

@@ -17,12 +17,13 @@ import (
 // mirror topic, or if zero_loss may withhold records. Its methods translate offsets and acknowledgements, and filter the broker's response.
 type shareFetch struct {
 	*shareCall
-	q               *kmsg.ShareFetchRequest
-	r               *kmsg.ShareFetchResponse
-	omitted         []*sharePart // the partitions that the client wants, but that are not fetched from the broker
-	acquired        []*acquiredPart
-	respondedAt     time.Time
-	reportsWithheld bool // the exchange reports which records the zero-loss hold withholds
+	q           *kmsg.ShareFetchRequest
+	r           *kmsg.ShareFetchResponse
+	omitted     []*sharePart // the partitions that the client wants, but that are not fetched from the broker
+	acquired    []*acquiredPart
+	respondedAt time.Time
+	// reportsWithheld is set if this handler will be notified of the records that the zero-loss hold removes from the response.
+	reportsWithheld bool
 	servedSurplus   bool // the response has records that didn't fit into an earlier response
 }
 
@@ -40,7 +41,9 @@ func (h *Handlers) handleShareFetch(x Exchange, version int16, body []byte) {
 	case f.s == nil && f.epoch == sessionEpochFinal && !slices.ContainsFunc(q.Topics, f.isMirrorTopic):
 		x.Forward()
 		return
-	default: // The session is restarted, because the broker's session may have a topic that has become a mirror topic (M3).
+	default:
+		// The proxy has no valid share session for this member. The broker's session may include a topic that has since become mirrored, so
+		// the client must open a new session (M3).
 		f.restart()
 		return
 	}
@@ -112,14 +115,15 @@ func (f *shareFetch) servable(p *sharePart) bool {
 	case now == nil:
 		return false // This instance has no fresh, usable ledger entry, so it can't tell which batches are hidden.
 	case len(p.parked) > 0:
-		// The member still has locks on some batches, and the ledger doesn't yet show whether those batches are visible or hidden.
+		// The partition has locked batches of which the ledger doesn't yet show whether they are visible or hidden. No further records are
+		// fetched until those batches are settled.
 		return false
 	case isRebuilding(now) || f.h.rewriting(p.topic):
 		// The mirror or a detach may be writing batches that are hidden only for now. The group must not skip them (M12).
 		return false
 	}
-	// Consumers must wait during a switch in two cases. The partition's newest records could still be removed if the switch is abandoned
-	// (W15). Or the consumers come from a lost source, and the failover has not yet fixed the log's end (W35).
+	// During a switch, consumers must wait until the log's end is final. If the switch is abandoned, the newest records may still be
+	// removed (W15). If the source is lost, only the failover determines the end (W35).
 	return f.h.switches == nil || !f.h.switches.ReadersMustWait(now)
 }
 
@@ -154,9 +158,9 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 			}
 		}
 
-		// A request lists a partition to acknowledge its records, or to add it to the broker's session. wanted means that the client's
-		// session has the partition, and fetched means that the broker's session has it. Nothing is fetched while records for the member
-		// are still waiting in the proxy.
+		// A partition is due if it is in the client's session and may be served, and the proxy has no records left over from an earlier
+		// response. A due partition is added to the broker's session (p.fetched), and any other is removed from it. A partition with
+		// acknowledgements is always listed in the request.
 		due := p.wanted && !hasSurplus && f.servable(p)
 		joins := due && fetches && !p.fetched
 		if len(entry.AcknowledgementBatches) > 0 || joins {
@@ -315,8 +319,8 @@ func (p *sharePart) emptyResponse(code int16) kmsg.ShareFetchResponseTopicPartit
 	return a
 }
 
-// rejectSharedMirrors returns ErrBecameMirrorTopic if a forwarded ShareFetch response contains a mirror topic, as rejectMirrors does for a
-// Fetch.
+// rejectSharedMirrors returns ErrBecameMirrorTopic if the response to a forwarded ShareFetch contains a mirrored topic. The topic has then
+// become mirrored after the request was sent, so the response has the broker's untranslated offsets.
 func (h *Handlers) rejectSharedMirrors(version int16, body []byte) error {
 	r := kmsg.NewPtrShareFetchResponse()
 	if err := protocol.DecodeBody(version, body, r); err != nil {

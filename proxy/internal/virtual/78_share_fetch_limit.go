@@ -8,16 +8,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Batches that are restored to their source form can exceed a ShareFetch's size limit, but the broker has already locked their records for
-// the member. Releasing the records would use up one of their few deliveries each time (M12). So the proxy keeps the records that don't
-// fit, the surplus, for the member's next requests. It fetches nothing from the broker until the surplus is delivered.
+// This file keeps a ShareFetch response within its size limit. Batches can grow when the proxy undoes the mirror's re-encoding, so some
+// records may no longer fit. The broker has already locked them for the member. Releasing them would count as a delivery, and the broker
+// gives a record up after a few deliveries (M12).
+//
+// So the proxy keeps these records, the surplus, for the member's next requests. It fetches nothing from the broker until the surplus is
+// delivered.
 
 // surplusRecords holds records of one partition that the broker has locked for a share group member, but that didn't fit into the
 // ShareFetch response. The proxy keeps them for the member's next requests. Their offsets are those that clients see.
 type surplusRecords struct {
 	records []byte
 	ranges  []acquiredRange
-	spans   spanVersion // the version of the log's offset mapping when the records were found to be visible
+	// spans is the version of the mapping between the clients' offsets and the broker's when the records were fetched. If it changes, the
+	// records may have been truncated.
+	spans spanVersion
 }
 
 func (s *shareSession) hasSurplus() bool {
@@ -29,7 +34,8 @@ func (s *shareSession) hasSurplus() bool {
 	return false
 }
 
-// serveSurplus moves as many of a partition's surplus records into the response as fit.
+// serveSurplus adds the partition's records that didn't fit into an earlier response (the surplus) to the response a, as far as there is
+// room.
 func (p *sharePart) serveSurplus(a *kmsg.ShareFetchResponseTopicPartition, room *byteBudget) {
 	s := p.surplus
 	n := 0
@@ -53,7 +59,8 @@ func (p *sharePart) serveSurplus(a *kmsg.ShareFetchResponseTopicPartition, room 
 	}
 }
 
-// fitToBudget keeps the response within the request's size limit, and adds surplus records that didn't fit into earlier responses.
+// fitToBudget fills the response up to the request's size limit. Batches that the proxy has decoded may have grown, so it first sets them
+// aside. It then adds as many set-aside records as fit, including those left over from earlier responses.
 func (f *shareFetch) fitToBudget() {
 	room := byteBudget{int(min(f.q.MaxBytes, brokerFetchMax)), true}
 	for _, g := range f.acquired {
@@ -90,8 +97,9 @@ func (f *shareFetch) responseFor(p *sharePart) *kmsg.ShareFetchResponseTopicPart
 	return &t.Partitions[0]
 }
 
-// releaseSurplus returns the acknowledgements that release a partition's surplus records, if the member no longer wants them or may no
-// longer get them. Other members would otherwise have to wait until the locks expire.
+// releaseSurplus returns RELEASE acknowledgements for the records that didn't fit into an earlier response (the surplus). It does so only
+// if the member has dropped the partition, or if the proxy must no longer deliver the records. Other members would otherwise have to wait
+// until the locks expire.
 func (f *shareFetch) releaseSurplus(p *sharePart) []acknowledgement {
 	s := p.surplus
 	if s == nil {

@@ -15,10 +15,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The proxy does one of three things with each offset that the broker has locked for a share group member: deliver it, acknowledge it as a
-// gap, or keep it locked (park it). An acknowledgement is final, so the proxy acknowledges only a batch that can never become visible. In
-// any doubt it parks the batch. The member then gets no records of that partition until the ledger shows whether the batch is visible.
-// Releasing the batch instead would use up one of its few deliveries with each request.
+// The proxy does one of three things with each batch that the broker has locked for a share group member:
+//   - It delivers a batch that clients may see (a visible batch).
+//   - It acknowledges a hidden batch as a gap, so that the group skips the batch for good.
+//   - It parks the batch if the ledger doesn't show yet whether the batch is hidden. The batch stays locked, and the member gets no records
+//     of that partition meanwhile.
+//
+// Releasing a batch instead of parking it would not work. The broker would deliver it again for each request, and gives a record up after a
+// few deliveries.
 
 // acquiredRange is a range of offsets in a ShareFetch response that the broker has locked for a share group member, with its delivery
 // count.
@@ -31,17 +35,18 @@ type acquiredPart struct {
 	response *kmsg.ShareFetchResponseTopicPartition
 	batches  []shareBatch
 	log      *ledger.Partition // the partition's ledger state, or nil if it is unknown
-	current  bool              // log includes every ledger write from before the broker's response
-	check    *nativeCheck      // the check for lost records, or nil if no batch needs it
+	// current is set if the ledger state above includes every ledger write from before the broker's response.
+	current bool
+	check   *nativeCheck // the check for lost records, or nil if no batch needs it
 }
 
-// shareBatch is a batch in a broker's ShareFetch response in which at least one record is locked for the member. The proxy uses it to
-// convert the batch to its source form and offsets.
+// shareBatch is a batch from a broker's ShareFetch response. At least one of its records is locked for the member. The proxy gives the
+// batch its source offsets back before delivering it.
 type shareBatch struct {
 	batch protocol.Batch
 	head  epoch.Batch
-	// restored and runs are the source form and the offset mapping of a batch whose records the mirror has renumbered. They are nil if the
-	// batch can't be read.
+	// restored is the batch as the source has it, if the mirror has re-encoded it. runs then maps its offsets to the broker's. Both are nil
+	// if the batch can't be read.
 	restored []byte
 	runs     []translate.OffsetRun
 }
@@ -50,7 +55,8 @@ func (b *shareBatch) renumbered() bool {
 	return b.head.Stamped && b.head.Flags&epoch.FlagRenumbered != 0
 }
 
-// recoded reports whether the client's batches may have other sizes than the broker's.
+// recoded reports whether the mirror has re-encoded any of the batches. Such a batch can change its size when the proxy decodes it for the
+// client.
 func (g *acquiredPart) recoded() bool {
 	return slices.ContainsFunc(g.batches, func(b shareBatch) bool { return b.renumbered() })
 }
@@ -73,8 +79,9 @@ func newAcquiredPart(p *sharePart, a *kmsg.ShareFetchResponseTopicPartition) *ac
 	return g
 }
 
-// batchVisibility says whether a batch that the broker has locked for a share group member is visible to clients, hidden, or still
-// undecided. Accordingly, the proxy delivers the batch, acknowledges it as a gap, or keeps it locked.
+// batchVisibility says whether a share group member may see a batch that the broker has locked for it. The proxy delivers a visible batch,
+// and makes the group skip a hidden batch. A batch is undecided while the ledger doesn't show which of the two it is, and then stays
+// locked.
 type batchVisibility uint8
 
 const (
@@ -83,11 +90,11 @@ const (
 	batchHidden
 )
 
-// visibilityOf decides whether a batch is visible. current says that p includes every ledger write from before the broker returned the
-// batch.
+// visibilityOf decides whether a share group may see a batch, according to the partition's ledger state p. The caller sets current if it
+// has read the ledger to its end since the broker returned the batch.
 //
-// Unlike a Fetch, visibilityOf need not check whether an earlier batch is missing. A batch after such a gap still has the source's records.
-// A share group that gets the batch early skips nothing, because it also gets the missing batches when the mirror writes them again.
+// A failed write of the mirror can leave a gap before a batch. A Fetch must stop at such a gap, but a share group need not. The batch still
+// has the source's records, and the group gets the missing batches when the mirror writes them again.
 func visibilityOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Placed, batchVisibility) {
 	if p == nil {
 		return epoch.Placed{}, batchUndecided
@@ -110,17 +117,18 @@ func visibilityOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Place
 	case e.PEnd() <= confirmedEnd(p):
 		return placed, batchHidden
 	case verdict == epoch.DeadGeneration && e.Gen == l.LastGen:
-		// The batch may still become visible. The mirror has begun a new range of the log, and stores that range in the ledger only after
-		// it has written the batches (H31).
+		// The batch may still become visible. After a leader epoch change, the mirror writes some batches again, and only afterwards marks
+		// them as visible in the ledger (H31).
 	case current:
-		// With an older copy of the ledger, the batch could belong to a new range of the log that this instance doesn't know yet.
+		// This instance has read the ledger to its end since the broker returned the batch. So no unread ledger entry can make the batch
+		// visible.
 		return placed, batchHidden
 	}
 	return placed, batchUndecided
 }
 
-// decode restores, on a worker goroutine, the source form of the batches whose records the mirror has renumbered. The worker gets copies of
-// the batches, because the response's buffer may be released before the worker finishes.
+// decode recovers the source's original batches from those that the mirror has re-encoded to close gaps between offsets. The work runs on a
+// worker goroutine. The worker gets copies of the batches, because the response's buffer may be released before the worker finishes.
 func (f *shareFetch) decode(done func()) {
 	var jobs []*shareBatch
 	for _, g := range f.acquired {
@@ -154,12 +162,13 @@ func (f *shareFetch) decode(done func()) {
 	}, done)
 }
 
-// loadLedgerState gets each partition's state from this instance's copy of the ledger. If any batch is still undecided, it reads the ledger
-// to its end and gets the states again.
+// loadLedgerState gets each partition's state from this instance's copy of the ledger. If that doesn't show for every batch whether it is
+// visible or hidden, loadLedgerState reads the ledger to its end and gets the states again.
 func (f *shareFetch) loadLedgerState(done func()) {
 	load := func() (open bool) {
 		for _, g := range f.acquired {
-			g.current = f.h.readSince(f.respondedAt) // This call must come first, so that g.log on the next line is at least as new.
+			// readSince applies only to ledger states that are read after it, so it must come before the next line.
+			g.current = f.h.readSince(f.respondedAt)
 			g.log = f.h.shareSnapshot(g.part)
 			open = open || slices.ContainsFunc(g.batches, func(b shareBatch) bool {
 				_, visibility := visibilityOf(g.log, b.head, g.current)
@@ -178,8 +187,8 @@ func (f *shareFetch) loadLedgerState(done func()) {
 	})
 }
 
-// checkNewLeaders checks that no records from before the failover were lost (H4). It checks only the partitions whose batches were written
-// under a later leader than the one at the failover.
+// checkNewLeaders checks that the broker still has all records from before the failover (H4). Only a leader change can lose them. So a
+// partition is checked only if its batches show a leader change since the failover.
 func (f *shareFetch) checkNewLeaders(done func()) {
 	var checks []*nativeCheck
 	for _, g := range f.acquired {
@@ -194,8 +203,9 @@ func (f *shareFetch) checkNewLeaders(done func()) {
 	f.h.checkNative(f.x, false, checks, done)
 }
 
-// rangeSplitter splits the offset ranges that the broker has locked for a share group member in one partition into two lists. Visible
-// ranges are translated for the member, and hidden ranges are acknowledged as gaps. It works in the order of the broker's offsets.
+// rangeSplitter sorts one partition's acquired offsets into two lists. Acquired offsets are those that the broker has locked for a share
+// group member. Visible ranges are translated for the member, and hidden ranges are acknowledged as gaps. It works in the order of the
+// broker's offsets.
 type rangeSplitter struct {
 	ranges []acquiredRange // the broker's ranges that are not processed yet
 	shown  []acquiredRange
@@ -225,8 +235,9 @@ func (s *rangeSplitter) hide(r acquiredRange) {
 	s.hidden = append(s.hidden, acknowledgement{FirstOffset: r.FirstOffset, LastOffset: r.LastOffset, AcknowledgeTypes: []int8{ackGap}})
 }
 
-// show adds the acquired offsets within run to the visible ranges, and hides the acquired offsets before run. It reports whether run had
-// any acquired offsets.
+// show processes the acquired offsets up to the end of the given range of visible records. Offsets within the range are delivered to the
+// member. Remaining offsets before the range have no visible record, and are acknowledged as gaps. show reports whether the range had any
+// acquired offsets.
 func (s *rangeSplitter) show(run translate.OffsetRun) (some bool) {
 	s.takeBelow(run.P, s.hide)
 	s.takeBelow(run.P+run.N, func(r acquiredRange) {
@@ -250,15 +261,19 @@ func (s *rangeSplitter) show(run translate.OffsetRun) (some bool) {
 	return some
 }
 
-// filterPart rewrites a partition's response for the client, and returns the acknowledgements for the hidden records. ok is false if the
-// records can't be added to the member's unacknowledged offsets.
+// filterPart removes the hidden records from a partition's response, and translates the offsets of the rest. It returns the
+// acknowledgements with which the proxy makes the group skip the hidden records.
+//
+// filterPart also remembers the delivered offsets, to translate the member's acknowledgements later. ok is false if that fails (see
+// [unackedOffsets.add]).
 func (f *shareFetch) filterPart(g *acquiredPart) (hidden []acknowledgement, ok bool) {
 	a := g.response
 	s := rangeSplitter{ranges: g.response.AcquiredRecords}
 	if g.check != nil && g.check.code != 0 {
 		a.ErrorCode = g.check.code
 	}
-	// The visible batches are moved to the front of the response's buffer, unless a batch has changed its size.
+	// The visible batches are moved together within the response's buffer. But if the mirror has re-encoded a batch, the decoded batch may
+	// be larger, so a new buffer is needed.
 	records := a.Records[:0]
 	from := int64(0)
 	hiddenBatches := 0
@@ -300,8 +315,9 @@ func (f *shareFetch) filterPart(g *acquiredPart) (hidden []acknowledgement, ok b
 	return s.hidden, !slices.ContainsFunc(s.runs, func(r translate.OffsetRun) bool { return !g.part.unacked.add(r) })
 }
 
-// appendAcquired appends to records each batch that has an offset in one of the sorted ranges. The filter is needed because several source
-// batches can be stored as one, and a member may have locked only some of them.
+// appendAcquired appends to records those batches that overlap the sorted offset ranges which a share group member has locked. The mirror
+// can merge several source batches into one, and the proxy splits them again. The member may have locked records in only some of the
+// resulting batches.
 func appendAcquired(records, batches []byte, ranges []acquiredRange) []byte {
 	for {
 		b, rest, err := protocol.NextBatch(batches)
@@ -343,16 +359,18 @@ func logOf(p *ledger.Partition) *epoch.Log {
 	return p.Log
 }
 
-// parkedFor is how long the proxy keeps an undelivered, visible batch locked for a member while the ledger doesn't change. It equals the
-// default duration of a share group's record lock.
+// parkedFor equals the default duration of a share group's record lock. If a visible batch could not be delivered, for example because it
+// can't be decoded, the proxy keeps it locked for this long. It releases the batch earlier if the partition's log changes in the ledger.
 const parkedFor = 30 * time.Second
 
-// unpark returns the acknowledgements for the offsets that the proxy has kept locked without delivering them. It returns nil until each of
-// those offsets is known to be visible or hidden. Visible records are released, so that the broker delivers them again.
+// unpark settles the parked offsets, which the proxy has kept locked because it could neither deliver nor skip them. It returns a GAP
+// acknowledgement for hidden records. For visible records it returns a RELEASE acknowledgement, so that the broker delivers them again. It
+// returns nil while any of the offsets must stay locked.
 func (f *shareFetch) unpark(p *sharePart) (acks []acknowledgement) {
 	for _, k := range p.parked {
 		what := ackGap
-		read := f.h.readSince(k.at) // This call must come first, so that the ledger state on the next line is at least as new.
+		// readSince applies only to ledger states that are read after it, so it must come before the next line.
+		read := f.h.readSince(k.at)
 		now := f.h.shareSnapshot(p)
 		switch _, visibility := visibilityOf(now, k.head, read); {
 		case visibility == batchUndecided, visibility == batchVisible && now.Log == k.under && f.h.now().Sub(k.at) < parkedFor:

@@ -115,11 +115,12 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 	})
 }
 
-// shareLag corrects the broker's lag for a share group. Between the group's start and the log's end, some offsets exist only at the broker,
-// and others only for clients. As for consumer groups, the result omits the offsets that a detach has skipped (H26).
+// shareLag corrects the lag that the broker reports for a share group. The broker counts hidden records, which clients don't see, and
+// doesn't count holes, which they do. As for consumer groups, the result omits the offsets that a detach has skipped (H26).
 //
-// The broker has already subtracted the hidden records that were acknowledged, and doesn't report their number. So the result may be too
-// low for a while. It is kept above 0 in that case, because a mirror treats a group without lag as finished.
+// The proxy acknowledges hidden records for the group, and the broker has already subtracted those. Their number is unknown, so they may be
+// subtracted twice, and the result may be too low for a while. It is kept above 0 in that case, because a mirror that copies the group
+// would take 0 to mean that the group has consumed everything.
 func shareLag(p *ledger.Partition, lag, physical, virtual int64) int64 {
 	l := p.Log
 	open := l.Open()
@@ -140,8 +141,9 @@ func shareLag(p *ledger.Partition, lag, physical, virtual int64) int64 {
 	return max(lag+physical-virtual-lead, 1)
 }
 
-// shareStart is the key of the cache that translates share groups' start offsets. It consists of a partition, the version of that
-// partition's offset mapping, and a start offset at the broker. Only offsets before the log's newest range are cached.
+// shareStart is the key of the cache that translates share groups' start offsets from the broker's numbering to the clients'. It consists
+// of a partition, the version of that partition's offset mapping, and the broker's offset. Only offsets from before the last failover or
+// restart of mirroring are cached.
 type shareStart struct {
 	partition partkey.Key
 	spans     spanVersion

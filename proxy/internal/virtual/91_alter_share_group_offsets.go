@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// handleAlterShareOffsets sets a share group's start to the record that clients see at the requested offset. It never sets a start beyond
-// the log's end, because after a truncation any record may be written at that broker offset.
+// handleAlterShareOffsets serves an AlterShareGroupOffsets, and translates each new start offset to the broker's offset of the same record.
+// A start beyond the log's end is never passed on. It can't be translated, because a later truncation would change which record gets that
+// broker offset.
 func (h *Handlers) handleAlterShareOffsets(x Exchange, version int16, body []byte) {
 	q := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 	if err := protocol.DecodeBody(version, body, q); err != nil {
@@ -93,9 +94,9 @@ func (a *shareOffsetChange) add(topic string, partition int32, start *int64) {
 
 var errNotCopied = errors.New("the copy has not reached the offset")
 
-// clampStart limits a share group's new start, given as a broker's offset, to the high watermark. While the partition is being mirrored,
-// the source may have records between the copy's end and the requested start. The group would wrongly get those records, so clampStart
-// returns errNotCopied until they are copied, and the client retries.
+// clampStart lowers a share group's new start, given as a broker's offset, to the high watermark. But the requested start may be ahead of a
+// copy that is still being mirrored. With a lowered start, the group would then get records that it was meant to skip. So clampStart
+// returns errNotCopied until the copy has reached the requested start, and the client retries.
 func (o *groupOffset) clampStart(ctx context.Context, t Translator, k partkey.Key, at int64) (int64, error) {
 	hw, err := t.End(ctx, k)
 	at = min(at, hw)
@@ -106,8 +107,8 @@ func (o *groupOffset) clampStart(ctx context.Context, t Translator, k partkey.Ke
 	if err != nil {
 		return 0, err
 	}
-	// The broker's log has neither the source's last markers nor the records that retention has removed. The source's end offset in the
-	// ledger counts both.
+	// The copy can be complete although its last record ends below the requested start. Transaction markers are not copied, and retention
+	// may have removed records. So the start is also compared with the source offset that the mirror has reached.
 	if _, end := sourceEnd(o.startIn, at, reached); max(reached, end) < o.given {
 		return 0, errNotCopied
 	}

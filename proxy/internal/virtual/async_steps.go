@@ -1,8 +1,8 @@
 package virtual
 
 // runSteps runs step for 0 … n-1 in order and then calls done, all on the connection's event loop. Each step must call next once, either
-// directly or after a broker's response. A direct call does not grow the stack, because a request can list enough partitions to overflow
-// the stack.
+// directly or after a broker's response. runSteps uses a loop instead of recursion, because a request can list enough partitions to
+// overflow the stack.
 func runSteps(n int, step func(i int, next func()), done func()) {
 	t := &stepRunner{n: n, step: step, done: done}
 	t.next = t.run

@@ -25,8 +25,9 @@ func (h *Handlers) needsEdit(hdr protocol.RequestHeader) bool {
 	return h.moves != nil && (protocol.HasTopicIDs(hdr.Key, hdr.Version) || moved.NeedsEdit(h.moves, hdr.Key, hdr.Version))
 }
 
-// EditRequest puts the brokers' topic ids into a request just before it is sent, and returns the edit to apply to the response. fromHandler
-// is set if a handler created the request.
+// EditRequest changes a request just before it goes to the broker, and returns the edit to apply to the response. Clients that have moved
+// still use the source's topic ids, so EditRequest replaces those with this cluster's. fromHandler is set if the proxy has built the
+// request itself, instead of passing a client's on.
 func (h *Handlers) EditRequest(hdr protocol.RequestHeader, fromHandler bool, body ...[]byte) moved.Edit {
 	if h.moves == nil || len(body) == 0 {
 		return nil
@@ -34,7 +35,8 @@ func (h *Handlers) EditRequest(hdr protocol.RequestHeader, fromHandler bool, bod
 	edit := moved.Errors(h.moves, h.members, hdr, body[0])
 	switch {
 	case !fromHandler && (hdr.Key == protocol.KeyProduce || hdr.Key == protocol.KeyFetch):
-		return edit // A forwarded Produce or Fetch has no mirror topic, so its topic ids need no change.
+		// The proxy passes a client's Produce or Fetch straight on only if it has no mirrored topic. So its topic ids need no change.
+		return edit
 	case fromHandler && hdr.Key == protocol.KeyMetadata:
 		return edit // No client sees the response.
 	}
@@ -75,7 +77,8 @@ func (t topicIDs) Shown(own [16]byte) [16]byte {
 	if !ok {
 		return own
 	}
-	// A topic that was recreated without Lockstep must show a different id, or clients would mistake it for the old topic (M22).
+	// Clients normally see the source's id for a mirrored topic. But if somebody has recreated the topic directly at the brokers, clients
+	// must see its new id, or they would mistake it for the old topic (M22).
 	if ids := t.h.moves.TopicIDs(name); !ids.Shown.IsZero() && (ids.Own == own || ids.Own.IsZero()) {
 		return ids.Shown
 	}

@@ -8,11 +8,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// The handlers of AlterConfigs and IncrementalAlterConfigs refuse the changes that would break a mirror (M17), and pass on the rest. A
-// refused change is first sent to the broker with validate_only, and the broker's error takes precedence.
+// The handlers of AlterConfigs and IncrementalAlterConfigs refuse the changes that would break a mirror (M17), and pass on the rest. Before
+// the proxy refuses a change, it has the broker check the change with validate_only. If the broker returns an error, such as a missing
+// right, the client gets that error instead of the proxy's.
 
-// guardedConfigs lists the topic configs that a mirror sets, or relies on, while it runs. Some of them prevent the log cleaner from keeping
-// a hidden record in place of a visible one (H1).
+// guardedConfigs lists the topic configs that clients must not change while a topic is mirrored, because the mirror sets them or relies on
+// them. Some of them control compaction. If a hidden record follows a visible one with the same key, compaction would remove the visible
+// record (H1).
 var guardedConfigs = map[string]bool{
 	"cleanup.policy":                      true,
 	"compression.type":                    true,
@@ -26,9 +28,11 @@ var guardedConfigs = map[string]bool{
 
 const maxMessageBytes = "max.message.bytes"
 
-// hiddenFollowsVisible reports whether compaction could keep a hidden record of a topic and drop a visible record with the same key (H1,
-// M17). That is possible if hidden records follow older records that clients still see. A partition that has always been compacted is safe,
-// because the mirror has written the visible records again after any hidden ones.
+// hiddenFollowsVisible reports whether a topic has hidden records after visible ones. Compaction could then remove a visible record in
+// favour of a hidden one with the same key (H1, M17).
+//
+// Partitions that have always been compacted don't count. In those, the mirror appends the visible records again whenever hidden ones
+// follow them.
 func (h *Handlers) hiddenFollowsVisible(topic string) bool {
 	for _, p := range h.partitionsOf(topic) {
 		if p.Log == nil || p.Err != nil {
@@ -36,8 +40,8 @@ func (h *Handlers) hiddenFollowsVisible(topic string) bool {
 		}
 		for i := 0; p.Record.Plain && i+1 < len(p.Log.Spans); i++ {
 			next := &p.Log.Spans[i+1]
-			// A single hidden record at the log's beginning, such as the filler that a failover writes, has no visible record before it and
-			// is harmless.
+			// A single hidden record at the log's beginning is harmless, because no visible record precedes it. Earlier releases wrote such
+			// a record at a failover.
 			if next.VStart > p.Log.Start && next.PStart > 1 && p.Log.DeadAfter(i) {
 				return true
 			}
@@ -46,11 +50,11 @@ func (h *Handlers) hiddenFollowsVisible(topic string) bool {
 	return false
 }
 
-// refuseConfig returns the error for one change of a topic's config, or code 0. If lowers is set, the change may lower
+// refuseConfig returns the error for one change of a topic's config, or code 0. The caller sets lowers if the change might reduce
 // max.message.bytes.
 func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code int16, message string) {
-	// The mirror relies on the guarded configs, and its batches must still fit into max.message.bytes. So these changes are refused until
-	// the topic has failed over.
+	// Two kinds of change are refused until the topic has failed over. The mirror relies on the configs in guardedConfigs. And with a lower
+	// max.message.bytes, the broker might reject the mirror's batches.
 	if guardedConfigs[name] || (name == maxMessageBytes && lowers) {
 		code, message = h.requireFailedOver(topic, "changing "+name)
 		if code != 0 {
@@ -60,7 +64,8 @@ func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code in
 
 	compacts := name == "cleanup.policy" && strings.Contains(value, "compact")
 	if compacts && h.view.HasTopic(topic) && h.hiddenFollowsVisible(topic) {
-		// The log cleaner would keep a mirror topic's hidden record as the newest of its key, so clients would lose that key.
+		// If compaction were turned on, it could keep a hidden record as the newest of its key, and remove the visible one. Clients would
+		// then lose that key.
 		return kerr.PolicyViolation.Code,
 			problem.Say("topic %s has hidden records between its others, such as those that had diverged at a failback, "+
 				"and compaction would keep the wrong ones: "+

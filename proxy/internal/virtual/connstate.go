@@ -12,9 +12,8 @@ import (
 type ConnState struct {
 	retries  pendingRetries
 	sessions map[int32]*fetchSession
-	// forwardedVersion is the version of the set of mirror topics when the proxy last forwarded a Fetch that opened a session at the
-	// broker. hasForwarded is set if there was such a Fetch. A broker's session may continue only while the set of mirror topics stays the
-	// same (M3).
+	// forwardedVersion is the version of the set of mirrored topics. It is stored whenever this connection opens a fetch session at the
+	// broker, which also sets hasForwarded. That session may continue only while the version stays the same (M3).
 	forwardedVersion uint64
 	hasForwarded     bool
 
@@ -38,36 +37,39 @@ type cursor struct {
 	next, prev readPosition
 	spans      spanVersion
 	seen       int64 // the highest client-visible end offset returned on this connection, or -1
-	// readUncommitted is set if the partition is read with read_uncommitted, because detectOpenTxn found an open transaction among the
-	// mirrored records (H16).
+	// readUncommitted is set if a producer that bypasses the proxy has left a transaction open among the mirrored records. That would block
+	// a read_committed consumer, so the proxy fetches the mirrored records with read_uncommitted (H16).
 	readUncommitted bool
 	// nativeCheckedAt is when the broker last confirmed that it has lost no records from before the failover (native.go).
 	nativeCheckedAt time.Time
 	bump            int32 // what the proxy added to the partition's leader epochs when the cursor was last used
-	// hiddenPE is the broker's newest leader epoch among the hidden batches that this connection has skipped, or -1. Only batches written
-	// since the failover count.
+	// hiddenPE is the broker's leader epoch of the newest hidden batch that this connection has skipped, or -1. Only batches written since
+	// the failover count. The proxy needs the epoch for the transaction marker that moves the consumer past those batches.
 	hiddenPE int32
-	// resumeAt is the broker's offset at which a request reached its read limit among hidden batches. The next request may begin at this
-	// offset, although an offset that skips hidden batches is normally valid for one request only.
+	// resumeAt is the broker's offset at which a Fetch reached its read limit while it was skipping hidden batches. The next Fetch may
+	// continue there, instead of reading the same batches again (see mayResumeAt).
 	resumeAt int64
-	// aboveEndAt is when the client was last made to wait above the log's end. It is zero while the client's offset is in range.
+	// aboveEndAt is when the proxy last found the client's offset above the log's end, and let the client wait for records that will be
+	// mirrored again. It is zero while the client's offset is in range.
 	aboveEndAt time.Time
 	// retryStartAt is when a failed look-up of the log start may be repeated.
 	retryStartAt time.Time
 
-	// pastJump is set once the client has fetched an offset that a detach has made equal to the broker's (detach_same_offsets.go).
+	// pastJump is set once the client fetches records from after a detach. The detach has made the offsets that clients see jump forward to
+	// equal the broker's (detach_same_offsets.go).
 	pastJump bool
 
 	referral followerReferral
 }
 
-// aboveEndRecheck is how often the proxy checks whether a client that waits above the log's end is out of range after all.
+// aboveEndRecheck is how often the proxy checks an offset above the log's end again. A client with such an offset waits if lost records may
+// be mirrored again, but its offset may turn out to be out of range.
 const aboveEndRecheck = time.Second
 
 // readPosition maps an offset that a client fetches (v) to the broker's offset from which to read it (p).
 //
-// The field prevEnd is the client-visible offset at which the previous batch ends, and serves to detect a missing batch. After a look-up,
-// prevEnd is -1, and the first batch only has to reach down to v.
+// The field prevEnd is the client-visible offset at which the previous batch ends, and serves to detect a missing batch. It is -1 if p
+// comes from a search of the log. The proxy then only checks that nothing is missing between v and the first batch.
 type readPosition struct {
 	v, p, prevEnd int64
 }
@@ -75,9 +77,9 @@ type readPosition struct {
 // spanVersion is a comparable version of a partition's mapping between the offsets that clients see and the broker's offsets. A cached
 // offset is valid only while the version stays the same.
 //
-// The version changes whenever a new range of the log (span) begins. The destination may then have lost the end of its log, so that an
-// offset maps to a lower broker offset. The version also includes the id of the log's history (lineage), which distinguishes a recreated
-// topic from the old one.
+// The version changes whenever a new range of the log (span) begins. One cause of a new span is that the destination has lost records,
+// which then get other broker offsets when they are copied again. The version also includes an id of the log's history (lineage), which
+// distinguishes a recreated topic from the old one.
 type spanVersion struct {
 	lineage  string
 	n        int
@@ -133,8 +135,8 @@ func (c *cursor) find(v int64) (m readPosition, ok bool) {
 	return readPosition{}, false
 }
 
-// advance remembers that a read of m.v continues at the broker's offset m.p. Either the client will fetch m.v next, or it has just fetched
-// m.v and the batches before m.p were hidden.
+// advance caches a read position, which maps a client's offset to the broker's offset to read from. It is called for the offset that the
+// client will fetch next. It is also called for the client's present offset, after a read has skipped hidden batches.
 func (c *cursor) advance(m readPosition) {
 	if c.next.v != m.v {
 		c.prev = c.next

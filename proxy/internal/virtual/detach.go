@@ -7,10 +7,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// After a detach, a topic's groups store the brokers' offsets, while a consumer that still runs has the source's offsets. The proxy can't
-// tell which kind of offset a request has, and a wrong guess would make the consumer skip records. So the proxy refuses reads and offset
-// commits for the topic. Writes contain no offset, and are still served. None of this applies to a topic that keeps its offsets
-// (detach_same_offsets.go).
+// Through the proxy, clients see a mirrored record at the offset that it had on the source. The brokers store the record at another offset.
+// A detach converts the groups' committed offsets to the brokers' numbering, but a consumer that still runs has the old one. The proxy
+// can't tell which numbering a request uses, and a wrong guess would make the consumer skip records.
+//
+// So the proxy refuses reads and offset commits for a detached topic. Writes contain no offset, and are still served. None of this applies
+// to a detach with same_offsets (detach_same_offsets.go).
 
 // detachView is the part of the in-memory ledger (ledger.View) that the handlers read to find out which topics are detached, or are
 // prepared for a detach.
@@ -35,7 +37,8 @@ func (h *Handlers) detachment(topic string) ledger.Detachment {
 	return h.detach.Detachment(topic)
 }
 
-// detachStep returns the step of a detach that has closed the topic for reads, or "" if the proxy still serves reads.
+// detachStep returns the step that a topic's detach has reached. Any step means that the proxy refuses reads of the topic. The result is ""
+// if there is no detach, or if the detach leaves the offsets unchanged.
 func (h *Handlers) detachStep(topic string) ledger.DetachStep {
 	if d := h.detachment(topic); !d.KeepsOffsets() {
 		return d.Step
@@ -46,9 +49,11 @@ func (h *Handlers) detachStep(topic string) ledger.DetachStep {
 // rewriting reports whether a detach is rewriting the topic's log, so that writes must wait.
 func (h *Handlers) rewriting(topic string) bool { return h.detachStep(topic) == ledger.Rewriting }
 
-// partition returns a mirror partition's ledger state for a request that involves offsets. It returns nil if [Handlers.snapshot] finds no
-// usable state, or if a detach has closed the topic. It also returns nil while a switch may still remove the partition's newest records
-// (W15).
+// partition returns a mirrored partition's ledger state for a request that involves offsets. It returns nil if the request must not be
+// served:
+//   - The ledger state is missing, unreadable or outdated (see [Handlers.snapshot]).
+//   - A detach is changing the topic's offsets, or has changed them.
+//   - A switch is under way, and the partition's newest records would be hidden if it were abandoned (W15).
 func (h *Handlers) partition(k partkey.Key, id [16]byte) *ledger.Partition {
 	if h.detachStep(k.Topic) != "" {
 		return nil
@@ -60,8 +65,9 @@ func (h *Handlers) partition(k partkey.Key, id [16]byte) *ledger.Partition {
 	return p
 }
 
-// unavailableError returns the error for a read when [Handlers.partition] has returned nil. A detached topic gets POLICY_VIOLATION, because
-// clients report that error to their application, and no client resets its position for it.
+// unavailableError returns the error for a read of a partition that the proxy can't serve. The error is retriable unless the topic is
+// detached. A detached topic gets POLICY_VIOLATION, because clients report that error to their application, and no client resets its
+// position for it.
 func (h *Handlers) unavailableError(k partkey.Key) int16 {
 	if h.detachStep(k.Topic) != ledger.Detached {
 		return retryLater

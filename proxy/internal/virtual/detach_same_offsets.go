@@ -21,9 +21,10 @@ import (
 // offsets. Groups store what a direct member needs: the brokers' offset, and no leader epoch, because the proxy's epochs differ from the
 // brokers'. So the proxy drops the epoch of each offset that it commits or fetches, and translates the offsets from before the jump.
 //
-// A lag that is computed from an offset before the jump would include the whole jump. But no record had a skipped offset at the proxy, so
-// the proxy can treat the skipped offsets as the brokers' own. A group whose stored offset lies within the jump gets that offset unchanged.
-// A consumer that fetches such an offset gets the older records at the brokers' offsets (H26).
+// There is one exception, which keeps the jump out of a group's lag (H26). Suppose that the offsets jump from 100 to 500, and a group has
+// stored the brokers' offset 490. Translated to 90, that offset would show a lag of 410 instead of 10. So a stored offset within the jump
+// is not translated. The proxy has never shown a record at such an offset, so it recognises the offset in a Fetch, and responds with the
+// brokers' offsets.
 
 // Translator converts a group's offsets between the numbering that clients see and the brokers' numbering. It is used for share groups, and
 // for offsets from before a detach. A conversion may have to read the partition, which the client's connection to the group coordinator
@@ -39,21 +40,22 @@ type Translator interface {
 // groupRetryLater is the error that makes a client send a group request again.
 var groupRetryLater = kerr.CoordinatorLoadInProgress.Code
 
-// anyDetaching reports whether any topic is detached or prepared for a detach, in which case groups' offset requests need a handler. The
-// handler is needed even before the detach, for two reasons. The detach command waits for the commits in flight, and an instance that can't
-// read the ledger wouldn't notice the detach.
+// anyDetaching reports whether any topic is detached, or was filled for a later detach. If so, the proxy must inspect groups' offset
+// requests. It must do so even before the detach, for two reasons. It tracks the commits in flight, so that the detach command can wait for
+// them. And it refuses the requests while it can't read the ledger, because it could miss the detach.
 func (h *Handlers) anyDetaching() bool {
 	return h.detach != nil && (h.detach.AnyDetached() || h.detach.AnyFilled())
 }
 
-// writesAwaitDetach reports whether writes to a partition must wait for a detach. They wait until every instance has read from which offset
-// on clients see the brokers' own offsets.
+// writesAwaitDetach reports whether writes to a partition must wait for a detach. The detach makes the offsets that clients see jump
+// forward to equal the brokers' offsets. Writes wait until every instance has read that change from the ledger.
 func (h *Handlers) writesAwaitDetach(p *ledger.Partition) bool {
 	d := h.detachment(p.Topic)
 	return d.PauseWrites && d.PausesClients(h.now())
 }
 
-// numberingUnknown reports whether it is unknown for now if a topic's groups store the source's offsets or the brokers'.
+// numberingUnknown reports whether a detach may be converting a topic's committed offsets right now. The proxy then can't tell whether a
+// group has stored the source's offset or the brokers'.
 func (h *Handlers) numberingUnknown(topic string) bool {
 	if h.view.Fresh() {
 		return h.detachment(topic).PausesClients(h.now())
@@ -70,10 +72,11 @@ type groupOffset struct {
 	offset       *int64
 	epoch        *int32
 	refuse       func(code int16)
-	// needsOldOffset is set if the client needs the offset in the numbering from before the detach. The offset is then translated even if
-	// it lies among the offsets that the detach skipped.
+	// needsOldOffset is set if the client needs the offset as it was before a detach. A detach makes the offsets that clients see jump
+	// forward. Without this flag, a stored offset within that jump is returned untranslated.
 	needsOldOffset bool
-	// startIn is the partition's ledger state if the offset is a share group's new start, which must lie within the log.
+	// startIn is nil unless the offset is a share group's new start. It is then the partition's ledger state, which is used to keep the
+	// start within the log.
 	startIn *ledger.Partition
 	log     *epoch.Log
 	// translationNote is the ledger entry in which the detach lists the group's old and new offsets. It may show that the stored offset has
@@ -82,8 +85,8 @@ type groupOffset struct {
 	given, result   int64
 }
 
-// groupOffsets collects the offsets of mirror partitions in one offset commit or OffsetFetch response, so that the proxy can convert them
-// together for detached topics.
+// groupOffsets collects the mirrored partitions' offsets from one offset commit or one OffsetFetch response. For detached topics, the proxy
+// converts them all at once between the numbering that clients see and the brokers' numbering.
 type groupOffsets struct {
 	h   *Handlers
 	all []*groupOffset
@@ -201,14 +204,15 @@ func (o *groupOffset) translate(ctx context.Context, t Translator, toBrokers boo
 	return o.clampStart(ctx, t, k, at)
 }
 
-// inJump reports whether a client's offset lies in the range that a detach skipped when it switched to the brokers' offsets. Such an offset
-// is treated as the brokers' own.
+// inJump reports whether a client's offset lies within a detach's jump. A detach makes the offsets that clients see jump forward to equal
+// the brokers' offsets. The proxy passes an offset within the jump to the broker untranslated.
 func (h *Handlers) inJump(p *ledger.Partition, offset int64) bool {
 	return h.detachment(p.Topic).InJump(p.Partition, p.Log, offset)
 }
 
-// withBrokerOffsets returns a visible batch's position with the broker's own offsets, for a consumer in the range that a detach has
-// skipped. The batch gets at least the leader epoch of that range, so that the consumer's position is still valid after a leader election.
+// withBrokerOffsets makes a batch appear at the broker's offsets instead of the translated ones. A detach makes the offsets that clients
+// see jump forward, and a consumer whose offset lies within that jump reads by the broker's offsets. The batch gets at least the leader
+// epoch of the jump's offsets, so that the consumer's position is still valid after a leader election.
 func withBrokerOffsets(l *epoch.Log, at epoch.Placed) epoch.Placed {
 	at.V = at.P
 	at.VEnd = at.PEnd
@@ -216,19 +220,20 @@ func withBrokerOffsets(l *epoch.Log, at epoch.Placed) epoch.Placed {
 	return at
 }
 
-// stragglerTTL is how long a client is remembered after it has fetched an offset from before a detach, unless it fetches a later offset. A
-// consumer may pause for that long between two polls.
+// stragglerTTL is how long the proxy goes on reporting a client that has fetched records from before a detach. A consumer may pause for
+// that long between two polls. The report ends earlier if the client reaches the records from after the detach.
 const stragglerTTL = 5 * time.Minute
 
-// stragglers is the set of clients that have recently fetched offsets from before a topic's detach. The proxy reports these clients,
-// because they may store an offset that is wrong when they connect to the brokers directly.
+// stragglers is the set of clients that have recently fetched records from before a topic's detach. The proxy shows those records at other
+// offsets than the brokers do. It reports these clients, because an offset that they have saved would be wrong once they connect to the
+// brokers directly.
 type stragglers struct {
 	mu   sync.Mutex
 	seen map[clientnote.Straggler]time.Time
 }
 
-// trackStraggler remembers the client if it fetches an offset from before the topic's detach, and forgets the client once it has reached
-// the brokers' offsets.
+// trackStraggler remembers the client if it fetches records from before the topic's detach. It forgets the client once the client reaches
+// the later records, which have the same offsets at the proxy and at the brokers.
 func (f *fetch) trackStraggler(p *fetchPart) {
 	same := f.h.detachment(p.partKey.Topic).SameFrom(p.partKey.Partition)
 	if same == 0 {

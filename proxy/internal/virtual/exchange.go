@@ -80,8 +80,8 @@ type Addresser interface {
 // the front's mirror, or "" if the listener is not a front.
 type FrontNamer interface{ Front() string }
 
-// MemoryLimiter is an optional interface of an Exchange that lowers the number of bytes to fetch from the broker, according to the memory
-// that the proxy has left.
+// MemoryLimiter is an optional interface of an [Exchange], which represents one client request. LimitBytes lowers the size of a fetch from
+// the broker to fit the memory that the proxy has left.
 type MemoryLimiter interface{ LimitBytes(most int32) int32 }
 
 // Fault is the reason for which a request handler closes a client's connection, such as an unreadable request. The proxy logs and counts

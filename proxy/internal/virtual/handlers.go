@@ -63,12 +63,15 @@ type Handlers struct {
 // of them may be nil.
 type Counters struct {
 	Hidden func(topic string, partition int32, batches int)
-	// OpenTxn counts an open transaction among mirrored records, which keeps the last stable offset below the high watermark (H16).
-	OpenTxn          func(topic string, partition int32)
-	Refused          func(topic string, partition int32, api string)
-	NativeLost       func(topic string, partition int32) // the broker has lost records from before the failover (H4)
-	HiddenDuplicate  func(topic string, partition int32) // the broker acknowledged a write with the offset of a hidden record (H8)
-	MissedTruncation func(topic string, partition int32) // a Fetch without leader epochs continued above a truncation point
+	// OpenTxn is called when a producer that bypasses the proxy has left a transaction open among mirrored records. Such a transaction
+	// keeps the last stable offset below the high watermark (H16).
+	OpenTxn         func(topic string, partition int32)
+	Refused         func(topic string, partition int32, api string)
+	NativeLost      func(topic string, partition int32) // the broker has lost records from before the failover (H4)
+	HiddenDuplicate func(topic string, partition int32) // the broker acknowledged a write with the offset of a hidden record (H8)
+	// MissedTruncation is called when a consumer reads on although Lockstep has truncated the log below its position. The consumer sends no
+	// leader epochs, so it can't notice, and misses records.
+	MissedTruncation func(topic string, partition int32)
 }
 
 // Options holds the dependencies and limits with which New creates the request handlers. Only View is required.
@@ -80,8 +83,10 @@ type Options struct {
 	Counters         Counters
 	// Without a Translator, the offsets of share groups and offsets from before a detach can't be translated.
 	Translator Translator
-	PutTrim    PutTrim       // Without PutTrim, a DeleteRecords to an offset in a hole moves the log start to the next record.
-	Members    moved.Members // Without Members, every group member is treated as one that may have moved from the source.
+	// PutTrim stores a log start in the ledger. If it is nil, a DeleteRecords to an offset in a hole makes the log start at the next
+	// record, instead of at the requested offset.
+	PutTrim PutTrim
+	Members moved.Members // Without Members, every group member is treated as one that may have moved from the source.
 }
 
 // New returns handlers that serve requests according to the ledger in o.View.
@@ -110,14 +115,17 @@ func New(o Options) *Handlers {
 // Wait returns when all of the handlers' worker goroutines have finished. Call it after the last connection has closed.
 func (h *Handlers) Wait() { h.work.wait() }
 
-// Intercepts reports, from the header alone, whether a request may need a handler or an edit. Most requests need neither until a mirror
-// topic exists. InitProducerId is intercepted even before that, because producers keep their ids.
+// Intercepts reports, from the header alone, whether a request may need a handler or an edit. Most requests need neither until a mirrored
+// topic exists. InitProducerId is intercepted even before that, because a producer may still use its id when mirroring begins later.
 func (h *Handlers) Intercepts(hdr protocol.RequestHeader) bool {
 	switch {
 	case hdr.Key == protocol.KeyShareFetch && h.shareHold.used():
-		return true // Once the zero-loss hold has been active, the proxy keeps the share sessions of all topics (Z9).
+		// Once the zero-loss hold has been active, the proxy handles every ShareFetch itself, so that withheld records don't use up their
+		// delivery attempts (Z9).
+		return true
 	case !h.view.HasAnyTopic() && hdr.Key != protocol.KeyInitProducerID:
-		return false // Without a mirror topic, only producer ids need a change.
+		// Without a mirrored topic, only InitProducerId is intercepted, to keep the two clusters' producer ids from colliding (M24).
+		return false
 	}
 	// A request without a handler may still need edits for a client that has moved. The request may have the source's id for a topic, or
 	// its response may have an error that would be fatal to such a client.
@@ -289,8 +297,9 @@ func replyKmsg(x Exchange, resp kmsg.Response) {
 	x.Reply([][]byte{resp.AppendTo(nil)})
 }
 
-// physicalEpoch translates a client's leader epoch to the broker's, so that the broker can fence the client by its own epoch. ok is false
-// if the client's epoch is below Bump, the number that the proxy adds to the broker's epochs. The client's epoch is then outdated.
+// physicalEpoch translates a client's leader epoch to the broker's numbering, so that the broker can check it. It subtracts Bump, the
+// number that the proxy adds to the broker's epochs. ok is false if the result would be negative, which means that the client's epoch is
+// outdated.
 func physicalEpoch(p *ledger.Partition, shown int32) (pe int32, ok bool) {
 	if shown < 0 {
 		return -1, true
@@ -299,9 +308,12 @@ func physicalEpoch(p *ledger.Partition, shown int32) (pe int32, ok bool) {
 	return pe, pe >= 0
 }
 
-// fencingEpoch returns the current leader epoch to send to the broker, in a request that can't recover from a wrong refusal. If the client
-// has the newest epoch in the ledger, the result is -1, which turns the broker's check off. Metadata shows that epoch even before the
-// broker has reached it (see shownEpoch), and a refusal would stall franz-go.
+// fencingEpoch translates a client's current leader epoch for the broker to check. It is for requests that the proxy doesn't repeat if the
+// broker refuses the epoch.
+//
+// If the client has the newest leader epoch in the ledger, the result is -1, which turns the check off. The proxy shows this epoch in
+// Metadata even before the broker has reached it (see shownEpoch). So the broker could refuse a client that is right, which would stall
+// franz-go.
 func fencingEpoch(p *ledger.Partition, shown int32) int32 {
 	pe, ok := physicalEpoch(p, shown)
 	if !ok || shown == p.Log.Chain.Newest() {
@@ -310,9 +322,11 @@ func fencingEpoch(p *ledger.Partition, shown int32) int32 {
 	return pe
 }
 
-// RewriteResponse rewrites a broker's response to a forwarded request. For mirror topics, it raises the leader epochs to those that clients
-// see (M13), and translates or hides the offsets. An epoch of -1 stays unchanged. The result may be body itself. Produce and Fetch
-// responses for mirror topics come from their handlers instead.
+// RewriteResponse rewrites a broker's response to a request that the proxy has passed straight on. For mirrored topics, it raises the
+// leader epochs to those that clients see (M13). An epoch of -1 stays unchanged. The broker's offsets are translated, or reported as
+// unknown. The result may be body itself.
+//
+// Produce and Fetch requests for mirrored topics are never passed straight on, so their responses are rewritten elsewhere.
 func (h *Handlers) RewriteResponse(key, version int16, body []byte) ([]byte, error) {
 	switch key {
 	case protocol.KeyFetch:

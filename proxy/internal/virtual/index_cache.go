@@ -41,7 +41,8 @@ type partitionIndex struct {
 
 	startP, startV int64 // If the broker's log start is startP, the first visible record has the client-visible offset startV.
 
-	trimID string // the key of the ledger entry that may hold a log start set by DeleteRecords (see shownStart)
+	// trimID caches the partition's key in the ledger. shownStart uses it to find a log start that was set with DeleteRecords.
+	trimID string
 
 	times *timeIndex // nil until a look-up by timestamp needs it
 }
@@ -55,9 +56,11 @@ func (a *indexCache) get(k partkey.Key, p *ledger.Partition) *partitionIndex {
 	return a.getForLeader(k, p, -1)
 }
 
-// getForLeader returns the partition's index for reads from the leader with the broker's epoch pe, which is -1 if unknown. A later leader
-// gets a new index, because it may have lost the log's end and have other records at those offsets. An earlier leader gets a temporary
-// index that is not stored.
+// getForLeader returns the index to use for reads from the partition's leader. pe is that leader's epoch as the broker numbers it, or -1 if
+// unknown.
+//
+// If pe is higher than the stored index's epoch, the index is replaced, because a new leader may have other records at the cached offsets.
+// If pe is lower, the result is a temporary index that is not stored.
 func (a *indexCache) getForLeader(k partkey.Key, p *ledger.Partition, pe int32) *partitionIndex {
 	version := spanVersionOf(p)
 	a.mu.Lock()
@@ -74,7 +77,7 @@ func (a *indexCache) getForLeader(k partkey.Key, p *ledger.Partition, pe int32) 
 	c = newPartitionIndex(version, pe)
 	full := !known && len(a.partitions) >= maxIndexes
 	if a.partitions == nil || full {
-		// The first index creates the map. A full map is dropped to limit its memory, which only makes look-ups read again.
+		// The map is created on first use. A full map is emptied to limit its memory, which only costs more reads of the logs.
 		a.partitions = map[partkey.Key]*partitionIndex{}
 	}
 	a.partitions[k] = c
@@ -150,8 +153,8 @@ func (c *partitionIndex) floor(v int64) (epoch.Sample, bool) {
 	return c.index.Floor(v)
 }
 
-// markLeaderChecked remembers that the leader with the broker's epoch pe has lost no records from before the failover. It returns the
-// newest epoch checked so far.
+// markLeaderChecked remembers that the partition's leader has lost no records from before the failover. pe is its leader epoch in the
+// broker's numbering, not the one that clients see. The result is the newest epoch checked so far.
 func (c *partitionIndex) markLeaderChecked(pe int32) int32 {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -10,17 +10,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// logEnds holds the end offsets of a mirror partition as clients see them, against which the proxy validates a client's position. The end
-// of the last record and the end of the valid offsets differ if transaction markers or aborted records follow the last record (H11).
+// logEnds holds three end offsets of a mirrored partition, as clients see them. The proxy validates a client's position against them. The
+// field virtual is where the records end. The field position is higher if transaction markers or aborted records followed on the source
+// (H11). The field shown can be higher still if the destination has lost records.
 type logEnds struct {
 	virtual  int64 // the end of the last visible batch
 	position int64 // offsets up to position are in range; never below virtual
-	shown    int64 // no client has ever seen a higher offset; never below position, and maxOffset if unknown
+	// shown is the highest offset that a client may ever have seen, or maxOffset if that is unknown. It is at least position.
+	shown int64
 }
 
-// findEnds finds the log's client-visible ends below the broker's high watermark hw. If this instance mirrors the partition, findEnds uses
-// the ends that the mirror has in memory, unless they are beyond hw. Otherwise it reads the last visible batch. The result is never below
-// the end that is stored in the ledger.
+// findEnds finds the log's end offsets as clients see them (see [logEnds]), given the broker's high watermark hw. It normally reads the
+// last visible batch below hw. No read is needed if this instance mirrors the partition, and the end in its memory is not beyond hw. The
+// result is never below the end that is stored in the ledger.
 func (r *logReader) findEnds(p *ledger.Partition, hw int64, cb func(e logEnds, code int16)) {
 	if s := nativeSpan(p.Log); s != nil {
 		r.nativeEnds(p, s, hw, cb)
@@ -37,8 +39,8 @@ func (r *logReader) findEnds(p *ledger.Partition, hw int64, cb func(e logEnds, c
 		cb(known.ends(), 0)
 		return
 	}
-	// The search begins at the end that is stored in the ledger, if there is one. It then needs the broker's log start only if retention
-	// has deleted records beyond that end.
+	// The search for the last visible batch needs a lower limit. If the ledger has an end for the log, that end serves as the limit, which
+	// saves a request for the broker's log start. The log start is then requested only if retention has passed that end.
 	from := func(done func(code int16)) { done(0) }
 	if !known.ok || r.hasBounds {
 		from = r.bounds
@@ -71,7 +73,7 @@ func (r *logReader) findEnds(p *ledger.Partition, hw int64, cb func(e logEnds, c
 				cb(logEnds{}, code)
 			case ok:
 				r.endOf(h, func(v int64, code int16) {
-					// The mirror has reached at least the start of the log's newest range.
+					// The mirror has reached at least the offset at which it last resumed copying (VStart).
 					position := max(v, known.position, p.Log.Open().VStart)
 					cb(logEnds{v, position, max(position, known.shown)}, code)
 				})
@@ -88,8 +90,8 @@ func (k knownEnd) ends() logEnds {
 	return logEnds{k.v, max(k.v, k.position), max(k.v, k.position, k.shown)}
 }
 
-// emptyEnds returns the ends of a log that has no visible batch at or above the broker's offset start. Either retention has removed the
-// last batch, or no batch was written.
+// emptyEnds returns the end offsets for a log in which the broker has no visible batch. Either retention has removed them all, or none was
+// written. The parameter start is the broker's log start.
 func emptyEnds(p *ledger.Partition, start int64) logEnds {
 	if known := endBelow(p, maxOffset); known.ok && known.p <= start && nativeSpan(p.Log) == nil {
 		return known.ends()
@@ -98,9 +100,9 @@ func emptyEnds(p *ledger.Partition, start int64) logEnds {
 	return logEnds{v, v, v}
 }
 
-// lastReachable is like lastVisible, but skips a batch that was written after the preceding batch was lost (H2). Consumers stop before such
-// a batch, so the log must end before it too. Only batches above the end in the ledger are checked, because the mirror has already checked
-// the rest.
+// lastReachable finds the last visible batch that consumers can read. If a write of the mirror has failed and the next one has landed, the
+// log has a gap (H2). The proxy stops consumers at the gap, so batches after it don't count. Only batches that are newer than the mirror's
+// progress in the ledger are checked, because the mirror has checked the rest.
 func (r *logReader) lastReachable(p *ledger.Partition, low, hi int64, cb func(h visibleBatch, ok bool, code int16)) {
 	l := p.Log
 	r.lastVisible(p, low, hi, 1, func(h visibleBatch, ok bool, code int16) {
@@ -131,8 +133,8 @@ func (r *logReader) lastReachable(p *ledger.Partition, low, hi int64, cb func(h 
 	})
 }
 
-// reachable finds out whether consumers can reach a visible batch. A batch that the mirror has not confirmed yet is reachable only if it
-// directly follows the preceding batch.
+// reachable finds out whether consumers can read as far as the batch h. They can't if a failed write of the mirror has left a gap just
+// before h, because the proxy stops them at the gap. Batches below the mirror's known progress need no check.
 func (r *logReader) reachable(p *ledger.Partition, h visibleBatch, cb func(ok bool, code int16)) {
 	low := max(confirmedEnd(p), r.start)
 	if h.at.PEnd <= low {
@@ -144,7 +146,8 @@ func (r *logReader) reachable(p *ledger.Partition, h visibleBatch, cb func(ok bo
 	})
 }
 
-// follows reports whether the header of b shows that b directly follows a batch that ends at client-visible offset end.
+// follows reports whether no batch is missing between b and an earlier batch. The parameter end is the client-visible offset at which the
+// earlier batch ends. The mirror stores in each header the size of the hole before the batch, and the distance must match that size.
 func follows(b epoch.Batch, end int64) bool {
 	if b.Hole == epoch.HoleMore {
 		return b.V-end >= int64(epoch.HoleMore)
@@ -200,7 +203,8 @@ func (r *logReader) lastVisible(p *ledger.Partition, low, hi, stride int64, cb f
 	})
 }
 
-// endOf finds the client-visible end offset of a visible batch. If the mirror has renumbered the batch's records, endOf has to read them.
+// endOf finds the client-visible end offset of a visible batch. The batch's header normally shows it. But if the mirror has re-encoded the
+// batch to close gaps between its offsets, only the records have the source's offsets, and endOf has to read them.
 func (r *logReader) endOf(h visibleBatch, cb func(v int64, code int16)) {
 	if h.head.VCount != 0 {
 		cb(h.at.VEnd, 0)
@@ -222,8 +226,9 @@ func (r *logReader) endOf(h visibleBatch, cb func(v int64, code int16)) {
 	})
 }
 
-// virtualStart finds the log start that clients see (M7). That is normally the source's log start. It is the first visible offset if the
-// destination's retention has removed more, or the offset that a client has set with DeleteRecords.
+// virtualStart finds the log start that clients see (M7). That is normally the source's log start, with two exceptions. If the
+// destination's retention has removed more, the log starts at the first visible record. If a client has used DeleteRecords, the log starts
+// at the offset that it requested.
 func (r *logReader) virtualStart(p *ledger.Partition, cb func(v int64, code int16)) {
 	r.derivedStart(p, func(v int64, code int16) {
 		v, err := r.h.shownStart(r.key, r.index(p), p.Record, r.start, v)
@@ -237,8 +242,8 @@ func (r *logReader) virtualStart(p *ledger.Partition, cb func(v int64, code int1
 	})
 }
 
-// derivedStart finds the log start from the partition's state in the ledger and the broker's log. It ignores a start that was stored for a
-// DeleteRecords.
+// derivedStart finds the log start that follows from the source's log start and the first visible record. A client's DeleteRecords may have
+// stored another start in the ledger. The caller, virtualStart, applies that afterwards.
 func (r *logReader) derivedStart(p *ledger.Partition, cb func(v int64, code int16)) {
 	r.bounds(func(code int16) {
 		if code != 0 {
@@ -261,8 +266,8 @@ func (r *logReader) derivedStart(p *ledger.Partition, cb func(v int64, code int1
 					v += in
 				}
 				if s := nativeSpan(p.Log); s == nil || v < s.VStart {
-					// A start among the records written since the failover is not cached, because a leader election could change it
-					// unnoticed.
+					// The start is cached only if it lies before the failover. Records written since then could be lost and replaced in a
+					// leader election, and the cache would not notice.
 					r.index(p).setStart(start, v)
 				}
 				cb(max(p.Log.Start, v), 0)
@@ -282,15 +287,15 @@ func (r *logReader) startForOffset(p *ledger.Partition, v int64, cb func(start i
 			return
 		}
 
-		// A detach may have made the offsets that clients see jump forward to the broker's own. The jump goes from Skipped to the start of
-		// the log's newest range, and its offsets have never had a record.
+		// A detach may have made the offsets that clients see jump forward, from Skipped() to Open().VStart. No record has ever had an
+		// offset in between, so a consumer there has missed nothing.
 		belowOpenSpan := v < start && start == p.Log.Open().VStart
 		if belowOpenSpan && v >= max(p.Log.Skipped(), p.Log.Start) {
 			start = v // The consumer's position is among the offsets that the detach skipped.
 		}
 
-		// Offsets below the source's log start (p.Log.Start) are really deleted. A mirrored batch's header stores the size of the hole
-		// before the batch, but only up to HoleMore. So a larger hole can't be verified.
+		// The consumer may be in a hole just before the first record. That is ruled out if its offset is below the source's log start
+		// (p.Log.Start). The first batch's header can confirm the hole, but only if the hole has at most HoleMore offsets.
 		mayBeInHole := v < start && v >= p.Log.Start && start-v <= int64(epoch.HoleMore)
 		if !mayBeInHole {
 			cb(start, code)
@@ -308,9 +313,11 @@ func (r *logReader) startForOffset(p *ledger.Partition, v int64, cb func(start i
 	})
 }
 
-// startOrLowerBound is like startForOffset, but doesn't wait for remote storage if retention has certainly not reached v. If the look-up
-// then ends in a retriable error, the result is the source's log start, as a lower bound. A consumer of new records must not depend on the
-// remote storage that holds the oldest records.
+// startOrLowerBound finds the log start against which to check a Fetch at offset v. That can take a read of the oldest records, which may
+// be in remote storage. A consumer of new records must not depend on that storage.
+//
+// So if the broker is known to still have offset v, startOrLowerBound doesn't wait for remote storage. If the read then fails with a
+// retriable error, the result is the source's log start, as a lower bound.
 func (r *logReader) startOrLowerBound(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
 	kept := r.retains(p, v)
 	r.optional = kept
@@ -323,15 +330,15 @@ func (r *logReader) startOrLowerBound(p *ledger.Partition, v int64, cb func(star
 	})
 }
 
-// retains reports whether it is known, without a read, that retention has not reached client-visible offset v. It looks for a known
-// position at or below v whose broker offset is at or above the broker's log start, r.start.
+// retains reports whether the broker is known to still have client-visible offset v, without a read of the log. That is so if the broker
+// still has some earlier offset whose place in its log is already known.
 func (r *logReader) retains(p *ledger.Partition, v int64) bool {
 	end := endBelow(p, maxOffset)
 	span := p.Log.SpanAtV(v)
 	sample, sampled := r.index(p).floor(v)
 	switch {
 	case end.ok && end.p >= r.start && v >= end.v:
-		return true // v is at or above a known end of the log, and retention has not passed that end.
+		return true // The log once ended at or below v, and retention has not passed that point.
 	case span >= 0 && p.Log.Spans[span].PStart >= r.start:
 		return true // The broker still has the start of the span (range of the log) that contains v.
 	}

@@ -10,13 +10,13 @@ import (
 // on any goroutine when the write has ended.
 type PutTrim func(k partkey.Key, t trimnote.Trim, done func(error))
 
-// shownStart returns the log start that clients see. The result is normally the parameter derived, which is the start that follows from the
-// remaining records. But a client may have set a start inside a hole with DeleteRecords, and such a start is stored in the ledger.
-// shownStart fails if that ledger entry can't be read.
+// shownStart returns the log start that clients see. The last parameter is the start according to the remaining records, and is normally
+// the result. But a client may have sent DeleteRecords for an offset that has no record. That offset is then stored in the ledger, and is
+// the result. shownStart fails if that ledger entry can't be read.
 func (h *Handlers) shownStart(k partkey.Key, c *partitionIndex, r *ledger.PartitionState, physical, derived int64) (int64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.trimID == "" { // The id is cached because every Fetch needs it.
+	if c.trimID == "" { // The partition's key in the ledger is built only once, because every Fetch needs it.
 		c.trimID = ledger.PartitionKey(k.Topic, k.Partition)
 	}
 	trim, err := trimnote.Subject.Shared(h.notes, c.trimID)

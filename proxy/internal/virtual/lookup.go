@@ -55,7 +55,8 @@ type offsetSearch struct {
 	cb        func(p int64, code int16)
 }
 
-// maxGuesses is the number of initial search steps that guess the offset. After these, every other step halves the range.
+// maxGuesses is how many steps at the start of an [offsetSearch] guess the broker's offset. After that, the search alternates between
+// guessing and halving the range.
 const maxGuesses = 4
 
 // locate finds a broker offset from which to read client-visible offset v. No visible batch before the result ends above v. The result lies
@@ -87,9 +88,9 @@ func (r *logReader) locate(p *ledger.Partition, v int64, cb func(at int64, code 
 			return
 		}
 
-		// After a switch, most consumers are at the log's end, and a search for each would delay the others. end is the last batch's end as
-		// far as it is known without a read: end.v for clients, and end.p at the broker. The offsets from end.v up to end.position have no
-		// records, so a consumer at any of them continues at end.p.
+		// After a switch, most consumers are at the log's end, and searching the log for each of them would be slow. So the end that is
+		// known from memory or from the ledger is tried first. The records end at end.v for clients, which is end.p at the broker. A hole
+		// may follow up to end.position. A consumer anywhere in that range continues at end.p.
 		end := endBelow(p, hi)
 		endsInSpan := end.ok && i+1 == len(l.Spans) && end.p >= lo
 		if endsInSpan && end.v <= v && v <= end.position {

@@ -15,8 +15,9 @@ import (
 // would wait for several round trips for each. So the handlers first request the data that most partitions need, for all partitions at
 // once.
 
-// prefetchBounds gets the log start and end for all log readers of one client request, with two ListOffsets requests. A reader that gets no
-// bounds later sends its own requests, and then gets the error. Each reader must call dropStaleBounds before it uses the bounds.
+// prefetchBounds gets the log start and end of all the readers' partitions at once, with two ListOffsets requests. It ignores errors: a
+// reader that is left without bounds will request them itself, and report the error then. Each reader must call dropStaleBounds before it
+// uses the bounds.
 func prefetchBounds(readers []*logReader, done func()) {
 	if len(readers) < 2 {
 		done()
@@ -55,7 +56,8 @@ func prefetchBounds(readers []*logReader, done func()) {
 	})
 }
 
-// dropStaleBounds drops the bounds from prefetchBounds if the partition's ledger entry has changed since, because they may be outdated.
+// dropStaleBounds discards the log start and end that prefetchBounds has stored in r, if they may be outdated. That is the case if the
+// partition's ledger state has changed after prefetchBounds ran.
 func (r *logReader) dropStaleBounds(now *ledger.Partition) {
 	if was := r.prefetchedUnder; was != nil && (was.Record != now.Record || was.Log != now.Log) {
 		s := nativeSpan(now.Log)
@@ -66,8 +68,8 @@ func (r *logReader) dropStaleBounds(now *ledger.Partition) {
 	r.prefetchedUnder = nil
 }
 
-// failedOverAtEnd reports whether the partition has failed over exactly at the log end that r has read, and under the same leader. s is the
-// range of l that clients have written since the failover, or nil without a failover.
+// failedOverAtEnd reports whether the partition has failed over with the same log end and the same leader epoch that r has read from the
+// broker. s is the part of the log that begins at the failover, or nil without a failover.
 func (r *logReader) failedOverAtEnd(s *epoch.Span, l *epoch.Log) bool {
 	return s != nil && s.PStart == r.end && l.NativeEpoch() == r.leader
 }
@@ -104,8 +106,9 @@ func listAll(readers []*logReader, version int16, timestamp int64, cb func(liste
 	})
 }
 
-// recheckNative makes sure that the broker has lost no records from before the failover. c is an earlier check for that, made for all
-// partitions together. If c failed, cb gets its error. Otherwise the check is repeated, unless it is still recent.
+// recheckNative checks that the broker has lost no records from before the failover. c is the same check, made earlier for all of the
+// request's partitions together. If c failed, cb gets its error. A passed check is valid only for nativeCheckTTL, so an older one is
+// repeated.
 func (r *logReader) recheckNative(c *nativeCheck, now *ledger.Partition, cb func(code int16)) {
 	if c.code != 0 {
 		cb(c.code)

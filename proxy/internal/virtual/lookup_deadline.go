@@ -6,14 +6,15 @@ import "time"
 // of partitions within the client's timeout. A client that times out closes the connection and sends the same request again, so it would
 // never get a response. Once the time is used up, the remaining partitions get a retriable error, and the client requests only those again.
 //
-// Look-ups that end in retryLater are not counted. Otherwise a few partitions that can't be served, such as those that wait for remote
-// storage, would starve all later partitions.
+// If a look-up runs but can't finish for now, for example because remote storage is slow, its time is not counted. Otherwise a few such
+// partitions would starve all later partitions.
 type lookupBudget struct {
 	now  func() time.Time
 	left time.Duration
 }
 
-// fetchLookupTime leaves half of a client's timeout for the read that follows the look-ups.
+// fetchLookupTime limits how long a Fetch may spend on translating its offsets to the broker's. It leaves half of a client's timeout for
+// fetching the records.
 const fetchLookupTime = maxLookupWait / 2
 
 // run runs one partition's look-up, which stores its error in code. If no time is left, run skips the look-up and sets code to retryLater.

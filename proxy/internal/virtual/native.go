@@ -12,13 +12,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The open native span of a STOPPED partition is the range of the log that clients have written since the failover. It begins at VStart in
-// the offsets that clients see (virtual), and at PStart in the broker's offsets (physical). Within the span, the two kinds of offset differ
-// by a constant, and leader epochs differ by the span's Bump. So the proxy only has to shift the numbers in the broker's responses.
+// This file serves the records that clients have written since a failover. That part of the log is called the native span. It begins at
+// VStart in the offsets that clients see, and at PStart in the broker's offsets. Within it, the proxy only has to add one constant to the
+// broker's offsets, and another (Bump) to the broker's leader epochs.
 //
-// This is correct only while the broker still has the whole log below the span. After an unclean election, new records could get the
-// offsets of lost records (H4, F5). So the proxy checks with OffsetForLeaderEpoch that the epoch of the batch before the span ends at or
-// after the span's start.
+// This is correct only while the broker still has all records from before the failover. An unclean election can lose some, and new records
+// would then land below PStart (H4, F5). So the proxy checks for lost records. It sends OffsetForLeaderEpoch for the broker's leader epoch
+// at the failover, and the result must be at least PStart.
 
 // nativeSpan returns the range of the log that clients are writing since a failover, or nil if the log's newest span is mirrored.
 func nativeSpan(l *epoch.Log) *epoch.Span {
@@ -28,8 +28,9 @@ func nativeSpan(l *epoch.Log) *epoch.Span {
 	return nil
 }
 
-// nativeCheckTTL is how long a connection relies on a successful check for lost records. A leader can lose the end of its log in only two
-// ways. It goes down, which closes its connections, or it follows another leader, which takes longer than this time.
+// nativeCheckTTL is how long a connection relies on a check that the broker still has all records from before the failover. A leader can
+// lose records in only two ways. If it goes down, the connection closes. If it becomes a follower, truncates its log and becomes the leader
+// again, more than this time passes.
 const nativeCheckTTL = time.Second
 
 // recent reports whether less than nativeCheckTTL has passed since at.
@@ -45,9 +46,11 @@ type checkRate struct {
 	n     int32
 }
 
-// siblingChecks returns checks for lost records in the other partitions of k's topic. It returns none unless the connection needs checks so
-// often that making them together is cheaper. Some producers send one partition in each request. Without the added checks, each of their
-// requests to a large topic would wait for a check.
+// siblingChecks returns checks for the other partitions of k's topic, to send along with the check for k. Each check confirms that the
+// broker still has all records from before the failover.
+//
+// Some producers send one partition in each request. On a large topic, each of their requests would wait for its own check. So if a
+// connection needs checks often, the whole topic is checked at once. Otherwise the result is empty.
 func (h *Handlers) siblingChecks(x Exchange, k partkey.Key, now time.Time) (out []*nativeCheck) {
 	r := &x.State().checks
 	if !recent(r.since, now) {
@@ -78,9 +81,9 @@ type nativeCheck struct {
 	code int16
 }
 
-// checkNative checks, in one request, that the broker has lost no records from before the failover in any of the given partitions. It skips
-// recently checked partitions unless anew is set. A partition needs no check if it has not failed over, or if clients' writes begin at the
-// broker's offset 0.
+// checkNative checks that the broker still has all records from before the failover, for all given partitions in one request. It skips a
+// partition that has not failed over, or whose log was empty at the failover. It also skips recently checked partitions, unless anew is
+// set.
 func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done func()) {
 	now := h.now()
 	q, ok := newEpochRequest(x)
@@ -145,8 +148,8 @@ func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done
 	})
 }
 
-// applyNativeCheck sets c.code from the broker's OffsetForLeaderEpoch result. Records were lost if the last epoch from before the failover
-// ends below the offset at which clients' writes begin.
+// applyNativeCheck sets c.code from the broker's OffsetForLeaderEpoch result, which says where the leader epoch of the failover ends. If
+// that offset is below the broker's log end at the failover, the broker has lost records.
 func (h *Handlers) applyNativeCheck(x Exchange, c *nativeCheck, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, now time.Time) {
 	switch s := nativeSpan(c.log.Log); {
 	case a.ErrorCode != 0:
@@ -179,7 +182,8 @@ func (r *logReader) checkNative(p *ledger.Partition, anew bool, cb func(code int
 	r.h.checkNative(r.x, anew, []*nativeCheck{c}, func() { cb(c.code) })
 }
 
-// nativeEnds finds the client-visible ends of a failed-over partition by shifting the broker's high watermark.
+// nativeEnds finds the end offset that clients see for a failed-over partition, by translating the broker's high watermark hw. All three
+// fields of the result get that offset.
 func (r *logReader) nativeEnds(p *ledger.Partition, s *epoch.Span, hw int64, cb func(e logEnds, code int16)) {
 	if hw < s.PStart { // records were lost, or a new leader does not know its high watermark yet
 		cb(logEnds{}, retryLater)
@@ -199,7 +203,8 @@ func isNativeEpoch(l *epoch.Log, e int32) bool {
 }
 
 // translateEpochEnd translates the broker's OffsetForLeaderEpoch result for a failed-over partition to the epoch and offset that clients
-// see. The result is as if the broker's leader epoch history were appended to the ledger's. (-1, -1) stays unchanged.
+// see. If the broker returns an epoch from before the failover, the result is the newest epoch in the ledger, ending at the failover. (-1,
+// -1) stays unchanged.
 func translateEpochEnd(l *epoch.Log, s *epoch.Span, e int32, end int64) (int32, int64) {
 	if end < 0 {
 		return -1, -1
@@ -211,7 +216,7 @@ func translateEpochEnd(l *epoch.Log, s *epoch.Span, e int32, end int64) (int32, 
 	return e, max(end, s.PStart) - s.PStart + s.VStart
 }
 
-// endOffset requests from the broker the end offset of leader epoch e, which belongs to the records written since the failover.
+// endOffset requests from the broker the offset at which leader epoch e ends. The epoch must have begun with or after the failover.
 func (r *logReader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32, end int64, code int16)) {
 	s := nativeSpan(p.Log)
 	_, hi, ok := r.x.UpstreamVersion(protocol.KeyOffsetForLeaderEpoch)
@@ -255,9 +260,11 @@ func responseEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicParti
 	return a.LeaderEpoch
 }
 
-// nativeEpoch returns the leader epoch that ListOffsets reports for the broker's offset p, which clients see as offset v. pe is the
-// broker's epoch at p, or -1 if unknown. For records written since the failover, the result is pe plus Bump. For other records, it comes
-// from the ledger's leader epoch history.
+// nativeEpoch returns the leader epoch that ListOffsets reports for a record. The record has offset v for clients, and offset p at the
+// broker.
+//
+// If the record was written after the failover, the result is the broker's epoch pe, translated to the epoch that clients see. If the
+// record is mirrored, or pe is -1, the result comes from the ledger's leader epoch history.
 func nativeEpoch(l *epoch.Log, p, v int64, pe int32) int32 {
 	s := nativeSpan(l)
 	inNativeSpan := s != nil && p >= s.PStart && v >= s.VStart
@@ -278,9 +285,9 @@ func nativeOffset(p *ledger.Partition, at int64) (int64, bool) {
 	v := at - s.PStart + s.VStart
 	switch {
 	case s.PEnd >= 0 && at >= s.PEnd:
-		return -1, false // The record is hidden, because a failback has ended the span's visible batches at PEnd.
+		return -1, false // The record is hidden, because a failback has truncated the log at or before it.
 	case i+1 < len(p.Log.Spans) && v >= p.Log.Spans[i+1].VStart:
-		return -1, false // The next span uses that client-visible offset, so the record was truncated.
+		return -1, false // The log was truncated, and a newer record or a hole now has offset v.
 	}
 	return v, true
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// workerPool is a pool of goroutines for jobs that would block an event loop. The jobs decompress batches, for look-ups by timestamp and to
-// restore the source's offsets. At most size jobs run at once, and the other jobs wait in order.
+// workerPool is a pool of goroutines for jobs that would block an event loop. Each job decompresses batches, either to find a record by
+// timestamp or to undo the mirror's re-encoding. At most size jobs run at once, and the other jobs wait in order.
 type workerPool struct {
 	mu      sync.Mutex
 	size    int

@@ -21,10 +21,11 @@ var retryLater = kerr.NotLeaderForPartition.Code
 
 // Sizes of look-up reads.
 const (
-	probeBytes     int32 = 1        // reads one batch, because a broker always returns the first batch whole
-	scanBytes      int32 = 64 << 10 // first read of a scan
-	maxScanBytes   int32 = 1 << 20  // the largest read of a scan
-	maxLookupBytes int64 = 32 << 20 // after reading this much, an exchange tells the client to retry
+	probeBytes   int32 = 1        // reads one batch, because a broker always returns the first batch whole
+	scanBytes    int32 = 64 << 10 // first read of a scan
+	maxScanBytes int32 = 1 << 20  // the largest read of a scan
+	// the most that one client request may read to translate its offsets; beyond that, the client must retry
+	maxLookupBytes int64 = 32 << 20
 )
 
 // sendRequest sends a request to the broker on the client's connection, and passes the decoded response to cb. If that fails, the
@@ -58,20 +59,24 @@ type logReader struct {
 	// isolation decides whether bounds takes the high watermark or the last stable offset as the end.
 	isolation int8
 
-	start, end      int64 // the broker's log start and high watermark; valid if hasBounds is set
-	leader          int32 // the broker's leader epoch when the bounds were read; -1 from an old broker
-	hasBounds       bool
-	prefetchedUnder *ledger.Partition // the partition's ledger state when prefetchBounds ran; cleared by dropStaleBounds
+	start, end int64 // the broker's log start and high watermark; valid if hasBounds is set
+	leader     int32 // the broker's leader epoch when the bounds were read; -1 from an old broker
+	hasBounds  bool
+	// prefetchedUnder is the partition's ledger state at the time when start and end were fetched in advance, or nil. A later change of
+	// that state shows that they may be outdated (see dropStaleBounds).
+	prefetchedUnder *ledger.Partition
 	// private is this reader's own cache of look-ups, which is used while the reader reads from a follower. The follower's log may lag, and
 	// so must not affect the shared cache.
 	private *partitionIndex
 	// optional is set if the caller can do without the result. No read then waits for remote storage.
 	optional bool
 
-	denied bool // denied is set if the client may not read the log, so that findEnds had to use the end in the ledger.
+	// denied is set if the client's ACLs forbid reading the log. The log's end offset then comes from the ledger, and may be a few seconds
+	// old.
+	denied bool
 }
 
-// index returns the cache of look-ups for the log that r reads.
+// index returns the partition's cache of translations between the offsets that clients see and the broker's offsets.
 func (r *logReader) index(p *ledger.Partition) *partitionIndex {
 	if !r.hasBounds {
 		return r.h.indexes.get(r.key, p)
@@ -160,7 +165,8 @@ func (r *logReader) scan(l *epoch.Log, from, to int64, first int32, visit func(p
 	}
 	r.read(p, first, func(c readResult) {
 		if c.code != 0 && r.private != nil {
-			c.code = retryLater // These bounds are a follower's, and only the leader can decide that an offset is out of range.
+			// The reader is reading from a follower, whose log may lag. Only the leader can decide that an offset is out of range.
+			c.code = retryLater
 		}
 		if c.code == kerr.OffsetOutOfRange.Code && r.hasBounds {
 			// Retention has deleted records since the bounds were read. That doesn't mean that the client's offset is out of range.

@@ -20,8 +20,8 @@ const (
 	// maxLookupWait is the total time that the look-ups of one request may wait for a broker. It stays below the 10 s that franz-go allows
 	// a request.
 	maxLookupWait = 8 * time.Second
-	// firstRemoteWait is the maximum wait of the first repeated read, and doubles with each further read. A wait is needed because older
-	// brokers give a read from remote storage only the request's own wait.
+	// firstRemoteWait is the MaxWaitMs of the first retry, after a Fetch has returned no records although the log has some. It doubles with
+	// each further retry. Older brokers give up a read from remote storage when MaxWaitMs is over.
 	firstRemoteWait = 250 * time.Millisecond
 
 	lastFetchByName     = 12
@@ -29,14 +29,14 @@ const (
 	firstLocalOffsets   = 8  // the first ListOffsets version with TimestampEarliestLocal
 )
 
-// waitBudget tracks how long the current client request may still wait for a broker that throttles the proxy's look-ups or reads from
-// remote storage. It keeps the request within the client's timeout.
+// waitBudget tracks how much longer the current client request may wait while the proxy searches the broker's log. The proxy has to wait if
+// the broker throttles it, or if remote storage is slow. The budget keeps the request within the client's timeout.
 type waitBudget struct {
 	until    time.Time // the deadline, or zero if the request has not waited yet
 	throttle int32     // a throttle time (ms) that was too long to wait for; the client gets it
 }
 
-// mayWait reports whether the exchange has time for a wait of d.
+// mayWait reports whether the client's request can wait for d more. All its waits must end within maxLookupWait after the first one began.
 func (r *logReader) mayWait(d time.Duration) bool {
 	w := &r.x.State().waitBudget
 	now := r.h.now()
@@ -47,8 +47,8 @@ func (r *logReader) mayWait(d time.Duration) bool {
 	return !now.Add(d).After(w.until)
 }
 
-// isThrottled reports whether the broker throttles this connection for longer than the exchange can wait. No further requests should then
-// be sent to the broker.
+// isThrottled reports whether the broker has throttled this connection for so long that the client's request would time out (see
+// maxLookupWait). No further requests should then be sent to the broker.
 func isThrottled(x Exchange) bool { return x.State().waitBudget.throttle > 0 }
 
 // readResult is one partition's result of a Fetch that the proxy has sent to look up an offset. Its records are valid only until the
@@ -60,7 +60,8 @@ type readResult struct {
 	hw      int64
 }
 
-// physicalRead holds the parameters of one Fetch that the proxy sends to the broker to look up an offset. Its offset is the broker's own.
+// physicalRead holds the parameters of one Fetch that the proxy sends to search the broker's log. The field from is an offset in the
+// broker's numbering, not one that clients see.
 type physicalRead struct {
 	from     int64
 	maxBytes int32
@@ -74,7 +75,8 @@ func (r *logReader) read(p int64, maxBytes int32, cb func(readResult)) {
 	r.readWithRetry(physicalRead{from: p, maxBytes: max(maxBytes, 1), version: lastFetchByName}, cb)
 }
 
-// readWithRetry repeats q while the broker has records at the offset but doesn't return them.
+// readWithRetry sends the Fetch that q describes. If the response is empty although the log has records at q.from, readWithRetry tries
+// again. That happens when a read from remote storage is slow or over its quota.
 func (r *logReader) readWithRetry(q physicalRead, cb func(readResult)) {
 	due := r.h.now().Add(q.wait)
 	r.fetch(q, func(c readResult) {
@@ -111,7 +113,9 @@ func (r *logReader) hasUnreturnedRecords(q physicalRead, hw int64, cb func(exist
 		cb(true, 0)
 	case hi < firstLocalOffsets:
 		probe()
-	default: // Check the local log start first, because the probe would use up the quota for remote reads.
+	default:
+		// If q.from is below the local log start, its records are in remote storage, and count as existing. That is checked first, because
+		// a test read (probe) would use up the quota for remote reads.
 		r.listOffset(protocol.TimestampEarliestLocal, func(local int64, _ int32, code int16) {
 			if code != 0 || q.from < local {
 				cb(true, code)

@@ -32,8 +32,9 @@ func findRecord(b protocol.Batch, h visibleBatch, least int64, want func(delta, 
 	return v, timestamp, err
 }
 
-// virtualOffsets returns a function that gives the client-visible offset of r, the n-th record of a visible batch. If the mirror has
-// renumbered the batch, each record contains its source offset.
+// virtualOffsets returns a function that gives the client-visible offset of a record in b. The function takes the record's index and the
+// record. If the mirror has re-encoded the batch to close gaps between its offsets, virtualOffsets decodes the batch to recover the
+// source's offsets.
 func virtualOffsets(b protocol.Batch, h visibleBatch) (func(n int, r protocol.RecordView) int64, error) {
 	if h.head.Flags&epoch.FlagRenumbered == 0 {
 		return func(_ int, r protocol.RecordView) int64 { return h.at.V + int64(r.OffsetDelta) }, nil

@@ -13,11 +13,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The broker keeps a share group's start offset, locks and delivery counts (KIP-932) in its own offsets. The proxy translates each delivery
-// to the offsets that clients see, translates the member's acknowledgements back, and acknowledges hidden records itself (M12).
+// The broker tracks a share group's start offset, locks and delivery counts (KIP-932) by the broker's offsets, which differ from those that
+// clients see. The proxy translates the offsets of each delivery, translates the member's acknowledgements back, and acknowledges hidden
+// records itself (M12).
 //
-// So a member has two share sessions, one with the proxy and one with the broker. Both end with the connection, as on a plain cluster. The
-// broker's session gets additional requests from the proxy, and omits the partitions that can't be served for now.
+// For each member, there are two share sessions: one between the member and the proxy, and one between the proxy and the broker. Both end
+// with the connection, as on a plain cluster. The second session also carries the proxy's own acknowledgements, and omits the partitions
+// that can't be served for now.
 
 // shareMember identifies a member of a share group by group id and member id. It is the key of a connection's share sessions.
 type shareMember struct{ group, member string }
@@ -115,12 +117,14 @@ func (c *shareCall) memberKey() (m shareMember) {
 
 func (c *shareCall) end() { delete(c.x.State().shares, c.memberKey()) }
 
-// begin opens a share session. The member's unacknowledged offsets are kept, because the broker also keeps the member's locks.
+// begin opens a share session. If the member had an earlier session on this connection, begin keeps that session's unacknowledged offsets,
+// because the broker keeps their locks too.
 func (c *shareCall) begin() {
 	st := c.x.State()
 	if c.s == nil {
 		if st.shares == nil || len(st.shares) >= maxSessionsPerConn {
-			st.shares = map[shareMember]*shareSession{} // The members of the dropped sessions must open new sessions.
+			// If the connection has too many sessions, all are dropped, and their members must open new ones.
+			st.shares = map[shareMember]*shareSession{}
 		}
 		c.s = &shareSession{parts: map[shareKey]*sharePart{}}
 		st.shares[c.memberKey()] = c.s
@@ -138,13 +142,14 @@ func (c *shareCall) begin() {
 
 // outdated reports whether a partition's topic has become a mirror topic, has ceased to be one, or has got another id.
 func (c *shareCall) outdated(p *sharePart) bool {
-	// Both names are empty for an ordinary topic. The session would translate offsets wrongly if it went on after a change.
+	// topic is the topic's name if it is mirrored now, and p.topic if it was mirrored when the partition joined the share session.
+	// Otherwise they are empty. If they differ, the session would translate offsets wrongly.
 	topic, _ := c.h.mirrorTopic("", p.clientTopicID)
 	if topic != p.topic {
 		return true // The topic has become a mirror topic, or has ceased to be one.
 	}
-	// Clients may use the source's id for a mirror topic. The partition is outdated if that id now maps to a different id at the brokers
-	// than the session has.
+	// The proxy translates the client's topic id to the brokers' id. The partition is outdated if that translation has changed since the
+	// partition joined the session.
 	return topic != "" && (topicIDs{c.h}).Own(p.clientTopicID) != p.id
 }
 
@@ -216,7 +221,9 @@ func (c *shareCall) newAcknowledge(epoch int32) *kmsg.ShareAcknowledgeRequest {
 func (c *shareCall) restart() {
 	c.end()
 	sendRequest(c.x, c.newAcknowledge(sessionEpochFinal), func(ended *kmsg.ShareAcknowledgeResponse) {
-		code := ended.ErrorCode // The broker's error takes precedence, because the member may not be authorised for the group.
+		// If the broker returns an error, such as a failed authorisation for the group, the client gets that error instead of
+		// SHARE_SESSION_NOT_FOUND.
+		code := ended.ErrorCode
 		if code == 0 {
 			code = kerr.ShareSessionNotFound.Code
 		}
@@ -232,7 +239,10 @@ func (c *shareCall) restart() {
 }
 
 // shareSnapshot returns the ledger state that decides which of a partition's records are visible, or nil if that state is not known for
-// sure. Unlike other consumers, share groups are still served after a detach, because their members never choose an offset.
+// sure.
+//
+// Unlike [Handlers.partition], it also returns the state of a detached topic. A detach changes the offsets, so an ordinary consumer could
+// fetch at a wrong one. Share group members can't, because the broker chooses their offsets.
 func (h *Handlers) shareSnapshot(p *sharePart) *ledger.Partition {
 	return h.snapshot(p.key(), p.clientTopicID)
 }

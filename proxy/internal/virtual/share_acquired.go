@@ -33,7 +33,7 @@ const maxUnackedRuns = 20_000
 // clients see.
 type unackedOffsets []translate.OffsetRun
 
-// overlap returns the indexes [i, j) of the runs that overlap the client-visible offsets [from, to).
+// overlap returns the indexes [i, j) of the ranges in h that overlap [from, to). The offsets are those that clients see.
 func (h unackedOffsets) overlap(from, to int64) (i, j int) {
 	i = sort.Search(len(h), func(i int) bool { return h[i].V+h[i].N > from })
 	return i, i + sort.Search(len(h)-i, func(j int) bool { return h[i+j].V >= to })
@@ -56,7 +56,7 @@ func (h *unackedOffsets) add(r translate.OffsetRun) bool {
 	return true
 }
 
-// replace removes the client-visible offsets [from, to), and inserts runs in their place.
+// replace removes the offsets [from, to) from h, and inserts the given ranges in their place. The offsets are those that clients see.
 func (h *unackedOffsets) replace(from, to int64, runs ...translate.OffsetRun) {
 	i, j := h.overlap(from, to)
 	if i < j {
@@ -117,8 +117,8 @@ func (h unackedOffsets) translateAcks(acks []acknowledgement) (out []acknowledge
 	return out, 0
 }
 
-// removeAcked removes the offsets of acknowledgements that translateAcks has accepted. An offset whose lock was only renewed stays in the
-// list.
+// removeAcked removes from h the offsets that a share group member has acknowledged. The acknowledgements must have passed translateAcks.
+// An offset with a RENEW acknowledgement stays in h, because the member still has the record.
 func (h *unackedOffsets) removeAcked(acks []acknowledgement) {
 	for _, a := range acks {
 		if !slices.Contains(a.AcknowledgeTypes, ackRenew) {

@@ -10,8 +10,9 @@ import (
 // Clients see the source's end offset for a mirrored partition, even if the source's log ends in markers or aborted records, which are not
 // copied (H11).
 
-// sourceEnd returns the end of a mirrored log's last record, and the offset that the mirror has reached on the source. Both are -1 if
-// unknown. hw is the broker's high watermark, and reached is an offset up to which the caller has seen the log's records.
+// sourceEnd returns two offsets of a mirrored log. lastRecord is the offset after the last record. end is the mirror's position on the
+// source, which is higher if the log ends in a hole. Both are -1 if unknown. The caller passes the broker's high watermark, and the offset
+// up to which it has seen the log's records.
 //
 // The result comes from the checkpoint, the ledger entry with the mirror's progress. The mirroring instance has newer values in memory.
 // sourceEnd doesn't use those, because other instances and a later failover have only the checkpoint.
@@ -20,14 +21,14 @@ func sourceEnd(p *ledger.Partition, hw, reached int64) (lastRecord, end int64) {
 	case cp == nil || p.Record == nil:
 		// The ledger has no entry with the mirror's progress.
 	case cp.P > hw:
-		// The end that the ledger has for the copy (P) is above the broker's high watermark. A consumer that was advanced to that end would
-		// skip records.
+		// The mirror's progress in the ledger includes records above the high watermark, which consumers can't fetch yet. Moving a consumer
+		// to that end would make it skip those records.
 	case p.Record.Shadow != nil || p.Log.Open().Kind != epoch.Mirrored:
 		// The log that clients see doesn't follow the source now. Either the mirror is building a new copy (Shadow) to replace it, or the
 		// partition has failed over.
 	case cp.V <= reached && cp.Stands(p.Record):
-		// The mirror may have begun a new range of the log, for which the ledger has no progress yet. The end must not fall meanwhile
-		// (H31).
+		// The mirror may have restarted its copying since this checkpoint, and stored no newer one yet. The checkpoint is still used, so
+		// that the end offset that clients see doesn't fall (H31).
 		return cp.V, cp.Position
 	case checkpointOf(p) != nil:
 		return cp.V, positionOf(p.Log, cp)
@@ -35,8 +36,8 @@ func sourceEnd(p *ledger.Partition, hw, reached int64) (lastRecord, end int64) {
 	return -1, -1
 }
 
-// endAfterLastRecord returns the source's end offset if the consumer has received all records but has not reached that offset. Otherwise it
-// returns -1.
+// endAfterLastRecord returns the source's end offset if the source's log ends in a hole, and the consumer has received all records before
+// that hole. It returns -1 otherwise, or if the consumer is already at the end.
 func (p *fetchPart) endAfterLastRecord(hw int64) int64 {
 	if last, end := sourceEnd(p.log, hw, p.offset); last <= p.offset && p.offset < end && p.offset >= p.log.Log.Open().VStart {
 		return end
@@ -44,8 +45,8 @@ func (p *fetchPart) endAfterLastRecord(hw int64) int64 {
 	return -1
 }
 
-// endMarker returns a transaction marker that advances a consumer from the last record to the source's end offset. The source's log also
-// ends in a marker.
+// endMarker makes up a transaction marker that moves a consumer past the hole at the end of the source's log. The consumer would get a
+// marker at that offset on the source too, but markers are not copied.
 func (p *fetchPart) endMarker(c *cursor, out batchSelection, end int64) protocol.Batch {
 	p.outcome = outRespond
 	c.advance(readPosition{p.offset, p.p, p.prevEnd})
@@ -53,7 +54,8 @@ func (p *fetchPart) endMarker(c *cursor, out batchSelection, end int64) protocol
 	return protocol.MarkerBatch(end-1, p.log.Log.Chain.At(end-1))
 }
 
-// endsFromSource returns the end offsets that the source may have reported to a wave's clients before their switch.
+// endsFromSource returns the end offsets that a partition had on the source when a wave's clients were switched. The clients may have seen
+// those offsets, so the proxy must not show them a lower end. The result is zero if the ledger has no such offsets.
 func (h *Handlers) endsFromSource(x Exchange, p *ledger.Partition) wavenote.End {
 	if f, ok := x.(FrontNamer); ok {
 		return wavenote.EndAtSwitch(h.notes, f.Front(), p)

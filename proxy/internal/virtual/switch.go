@@ -54,8 +54,8 @@ func (h *Handlers) mayBecomeWritable(p *ledger.Partition, seenAt time.Time) bool
 		// way.
 		return true
 	}
-	// If the clients are on this cluster, p may just be outdated. That is possible while the ledger has not been read to its end, or if it
-	// already has a newer entry for the partition.
+	// The clients are on this cluster, so the partition may have become writable since p was read. The result is true if this instance has
+	// yet to read the ledger to its end, or already has a newer state than p.
 	return c.OnThisCluster && (!h.readSince(seenAt) || h.view.Partition(p.Topic, p.Partition) != p)
 }
 
@@ -63,9 +63,9 @@ func (h *Handlers) mayBecomeWritable(p *ledger.Partition, seenAt time.Time) bool
 // partition may have no leader.
 const failoverWait = time.Minute
 
-// failoversPending reports whether partitions still have to fail over after the loss of the source. Each failover stores its partition's
-// producers in the ledger, so the ledger is missing some producers until the last failover. A planned switch gets the producers' state from
-// the source's coordinators instead.
+// failoversPending reports whether the source is lost and some partitions have yet to fail over. Requests about the source's transactions
+// must then wait. Each partition's failover stores the state of its producers in the ledger, so that state is incomplete until the last
+// failover. A planned switch needs no such wait, because it gets the state from the source's coordinators.
 func (h *Handlers) failoversPending() (due bool) {
 	h.view.Each(func(p *ledger.Partition) {
 		if !due && p.Prepared() {
@@ -85,8 +85,8 @@ func (h *Handlers) readOnlyError(p *ledger.Partition) int16 {
 }
 
 // A Produce waits at most switchWait for a switch or a detach, and is then refused with a retriable error. With acks=0, a refusal would
-// lose the records unnoticed. So such a Produce waits up to failoverWait, which is long enough for another instance to take over the
-// partitions of a dead instance.
+// lose the records unnoticed, so such a Produce waits much longer: up to a minute (failoverWait). That is enough even if an instance dies,
+// and another must fail its partitions over.
 const (
 	switchWait = timing.FailoverWait
 	switchPoll = 5 * time.Millisecond
@@ -97,7 +97,9 @@ const (
 // switch is moving the clients away from this cluster, because that switch waits for the request's response.
 func (f *produce) awaitSwitch(waited time.Duration) {
 	waits := false
-	var due []partkey.Key // the partitions that a decided switch has yet to fail over; collected only in the first call
+	// due lists the partitions whose clients a switch has moved here, but which have not failed over yet. It is filled only before the
+	// first wait.
+	var due []partkey.Key
 	for _, t := range f.q.Topics {
 		name, ok := f.h.mirrorTopic(t.Name, t.ID)
 		for i := 0; ok && i < len(t.Partitions); i++ {
@@ -132,16 +134,16 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 	}
 }
 
-// mayRedirect reports whether refusing the request before the failover can save the client time. The refusal only helps if the response's
-// version can include the current leaders. A producer without transactions would gain nothing, because [produce.checkOrder] may refuse it
-// once more after the failover.
+// mayRedirect reports whether the proxy may refuse a Produce early to tell the client the current leaders (see redirect). The response's
+// version must be able to carry the leaders. Only a transactional producer gains time by this. Any other may be refused once more after the
+// failover, by [produce.checkOrder].
 func (f *produce) mayRedirect() bool {
 	return f.q.TransactionalID != nil && f.q.Acks != 0 && f.supportsLeaderHints()
 }
 
-// redirect refuses the request at once if this broker is not the leader of some partition in due. Otherwise it calls wait. A client that
-// has just been switched still uses the other cluster's leaders. The early refusal lets it find the new leaders while the failovers are
-// being stored in the ledger.
+// redirect tells a client that has just been switched where the leaders are, because it still uses the other cluster's leaders. The
+// parameter due lists the request's partitions that have yet to fail over. If another broker leads any of them, redirect refuses the
+// request at once, so that the client can find the leaders during the failover. Otherwise it calls wait, which waits for the failover.
 func (f *produce) redirect(due []partkey.Key, wait func()) {
 	q, ok := newEpochRequest(f.x)
 	if !ok {
@@ -169,8 +171,9 @@ func ledElsewhere(t kmsg.OffsetForLeaderEpochResponseTopic) bool {
 	})
 }
 
-// aheadOfFence reports whether the request passed the mirror's front just before a switch back to the source reached FENCED. That switch
-// waits for the request's response before it reads the logs' ends, so the write is safe. A refusal would delay some clients by seconds.
+// aheadOfFence reports whether this Produce may still be written, although a switch is moving the clients away from this cluster. That is
+// so if the request passed the front just before the switch reached FENCED. The switch waits for the response before it reads the logs'
+// ends, so the records will be copied. Refusing the request would delay some clients by seconds.
 func (f *produce) aheadOfFence(p *ledger.Partition) bool {
 	x, ok := f.x.(FrontNamer)
 	// The switch waits only for requests that came through the mirror's own front. Draining means that the switch is still waiting for
@@ -179,7 +182,8 @@ func (f *produce) aheadOfFence(p *ledger.Partition) bool {
 	return throughFront && f.h.clientsOf(p).RoleOf(p).Draining()
 }
 
-// mayBecomeWritable calls [Handlers.mayBecomeWritable] with the time at which this request first saw that the clients are on this cluster.
+// mayBecomeWritable reports whether a switch may let this Produce succeed in a moment, although the partition is read-only now. The client
+// must then not get a fatal error.
 func (f *produce) mayBecomeWritable(p *ledger.Partition) bool {
 	c := f.h.clientsOf(p)
 	x, ok := f.x.(FrontNamer)
@@ -231,7 +235,8 @@ func (r *pendingRetries) expect(s *stoppedPart) {
 	now, ok := sequenceOf(s)
 	switch was, waits := (*r)[s.key]; {
 	case !ok:
-		return // The batch has no sequence number, so the broker can't reject its retry.
+		// A broker rejects a late retry only because of its sequence number. This batch has none, so it need not be remembered.
+		return
 	case waits && now.follows(was):
 		return // An earlier batch of the producer was refused too. That earlier batch must be retried first, so its entry is kept.
 	}
@@ -242,7 +247,8 @@ func (r *pendingRetries) expect(s *stoppedPart) {
 	(*r)[s.key] = now
 }
 
-// overtakes reports whether a batch that is about to be written would overtake a refused batch of the same producer.
+// overtakes reports whether the producer of s has yet to retry an earlier batch, which the proxy refused with a retriable error. Writing s
+// now would put the two batches out of order.
 func (r *pendingRetries) overtakes(s *stoppedPart) bool {
 	was, waits := (*r)[s.key]
 	if !waits {

@@ -26,8 +26,8 @@ func (h *Handlers) partitionsOf(topic string) (out []*ledger.Partition) {
 	return out
 }
 
-// requireFailedOver returns the error for a change of a topic that would break a running mirror. The code is 0 for an ordinary topic, or if
-// all partitions are STOPPED.
+// requireFailedOver returns an error if a topic is still being mirrored. Callers use it to refuse changes that would break the mirror. The
+// code is 0 if the topic doesn't belong to a mirror, or if all its partitions have failed over.
 func (h *Handlers) requireFailedOver(topic, what string) (code int16, message string) {
 	if !h.view.HasTopic(topic) {
 		return 0, ""

@@ -37,7 +37,9 @@ func (h *Handlers) awaitLedger(x Exchange, timeoutMillis int32, updated func() b
 			done()
 			return
 		}
-		view.NotifyTopicsChanged() // The mirrors are notified at each poll, because the brokers may not show the change yet.
+		// This makes the mirrors look for deleted topics and new partitions. It is repeated at each poll, because the brokers' metadata may
+		// not show the client's change at first.
+		view.NotifyTopicsChanged()
 		if h.now().Before(limit) {
 			x.After(ledgerPoll, poll)
 		} else {

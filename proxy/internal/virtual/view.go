@@ -35,15 +35,16 @@ func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	}
 	last := p.Log.Open()
 	if !p.Log.HasGeneration(cp.Gen) && (cp.Gen >= 0 || p.Record.Shadow != nil) {
-		// This ledger entry describes a new copy of the log that is still being built, or a range of the log that no longer exists.
+		// The checkpoint is not about the log that clients see. It describes a part of the log that no longer exists, or a replacement that
+		// the mirror is still writing for a compacted log.
 		return nil
 	}
 	of := cp.Gen
 	if of < 0 {
 		of = cp.Under
 	}
-	// Each truncation begins a new range of the log, with the next generation number. limit is the offset up to which clients still see the
-	// range in which the checkpoint was stored. A checkpoint whose end (V) lies above limit would show truncated records.
+	// Each truncation begins a new range of the log, with the next generation number. The checkpoint belongs to one generation, and clients
+	// see that generation's records only up to limit. A checkpoint whose end (V) is higher includes truncated records.
 	switch limit, ok := generationEnd(p.Log, of); {
 	case ok && cp.V > limit:
 		return nil // The log was truncated below the checkpoint's end.
@@ -64,11 +65,13 @@ func positionOf(l *epoch.Log, cp *ledger.Checkpoint) int64 {
 	if limit, ok := generationEnd(l, under); ok {
 		return max(min(cp.Position, limit), cp.V)
 	}
-	return cp.V // The range of the log that cp describes was replaced by a range that begins at the same offset or lower.
+	// The part of the log that cp describes no longer exists. So any hole after cp's last record is left out, and the result is that
+	// record's end.
+	return cp.V
 }
 
-// generationEnd returns the client-visible offset at which a mirrored range of the log ends, or maxOffset if it is the newest range. g is
-// the range's number (generation). The progress that the mirror stored for that range is not valid for higher offsets.
+// generationEnd returns the offset up to which clients see the mirrored records of generation g. A generation is a range of the log, and
+// each truncation begins a new one. The result is maxOffset for the newest generation. ok is false if the log no longer has generation g.
 func generationEnd(l *epoch.Log, g int16) (v int64, ok bool) {
 	for i := range l.Spans {
 		switch s := &l.Spans[i]; {
@@ -89,7 +92,7 @@ type knownEnd struct {
 	position int64
 	shown    int64
 	ok       bool
-	// current is set if the end comes from this instance's own mirror, which has confirmed no visible batch above that end.
+	// current is set if this instance mirrors the partition itself, so that the end is the newest one that the mirror knows.
 	current bool
 }
 
@@ -107,15 +110,16 @@ func endBelow(p *ledger.Partition, hw int64) knownEnd {
 	return knownEnd{}
 }
 
-// confirmedEnd returns the broker's offset below which the mirror has checked all batches. A gap below that offset comes from the log
-// cleaner, and doesn't mean that records were lost.
+// confirmedEnd returns the broker's offset up to which the mirror has verified that all its writes have landed. If batches are missing
+// below that offset, the log cleaner has removed them, and no records were lost.
 func confirmedEnd(p *ledger.Partition) int64 {
 	last := p.Log.Open()
 	return max(endBelow(p, maxOffset).p, last.PStart)
 }
 
-// limitToVisible lowers the high watermark hw to the broker's offset at which the visible log ends. It does so only while the mirror
-// appends a new copy of a compacted log (Shadow), because no batch of that copy is visible yet (H15).
+// limitToVisible lowers the broker's high watermark hw to leave out records that clients can't see yet. The mirror sometimes appends a
+// compacted log's records a second time, as a replacement (Shadow). The replacement stays hidden until it is complete (H15). At any other
+// time, the result is hw.
 func limitToVisible(p *ledger.Partition, hw int64) int64 {
 	if p != nil && p.Record != nil && p.Record.Shadow != nil {
 		return min(hw, p.Log.Open().PStart)
@@ -123,12 +127,12 @@ func limitToVisible(p *ledger.Partition, hw int64) int64 {
 	return hw
 }
 
-// everShown returns an upper bound on the offsets that clients have seen of a partition that is being mirrored. It returns -1 if clients
-// saw nothing above the log's end, and maxOffset if the bound is unknown.
+// everShown returns the highest offset that a client may have seen in a partition that is being mirrored. It returns -1 if clients saw
+// nothing above the log's end, and maxOffset if the offset is unknown.
 //
-// Clients see a batch as soon as the broker has it. If the mirror doesn't get the response to that write, it hides the batch and begins a
-// new range of the log. The batch's consumers are then above the log's end until the records are copied again. So clients may have seen any
-// record that the mirror had fetched. The only bound is the source's end offset, read after the new range began.
+// That offset can be above the log's end. Clients see a batch as soon as the broker has it. If the mirror gets no response to that write,
+// it may hide the batch and copy the records again. So clients may have seen any record that the mirror had fetched. The only bound is the
+// source's end offset, read after the mirror has resumed copying.
 func everShown(p *ledger.Partition) int64 {
 	if p.Record == nil {
 		return -1
@@ -155,8 +159,8 @@ func everShown(p *ledger.Partition) int64 {
 
 const maxOffset = int64(1)<<62 - 1
 
-// classifyBatch returns a batch's client-visible position, and whether the batch is visible. If this instance has not yet read the batch's
-// leader epoch from the ledger, classifyBatch sets ahead instead of visible.
+// classifyBatch returns the offsets at which clients see a batch, and whether the batch is visible. A mirrored batch can have a leader
+// epoch that is newer than any in this instance's copy of the ledger. The result ahead is then true, and visible is false for now.
 func classifyBatch(l *epoch.Log, b epoch.Batch) (at epoch.Placed, visible, ahead bool) {
 	at, verdict := l.Classify(b)
 	if verdict != epoch.Live {
@@ -185,8 +189,8 @@ func skipHiddenTail(l *epoch.Log, p int64) int64 {
 }
 
 // readSince reports whether this instance has read everything that was written to the ledger before t. The result applies only to partition
-// states that the caller gets after this call. The ledger.SyncedView is discarded, because the handlers decide by a partition's state
-// alone.
+// states that the caller gets after this call. The handlers read those states from h.view, so they don't need the view that SyncedSince
+// returns.
 func (h *Handlers) readSince(t time.Time) bool {
 	_, read := h.view.SyncedSince(t)
 	return read

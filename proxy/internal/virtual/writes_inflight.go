@@ -13,8 +13,9 @@ import (
 // is registered before its handler reads the ledger, and ends with the broker's response or when the connection closes. The zero value is
 // ready for use, and is safe for concurrent use.
 type inflightWrites struct {
-	mu     sync.Mutex
-	groups []*writeGroup // new writes join the last group; the others are closed
+	mu sync.Mutex
+	// groups holds the writes in flight, grouped by when they began. New writes are added only to the last group.
+	groups []*writeGroup
 }
 
 // writeGroup counts the clients' in-flight writes that began between two calls of inflightWrites.drain. Grouping lets a drain wait for
@@ -25,8 +26,8 @@ type writeGroup struct {
 	empty  chan struct{} // closed once the group is closed and its last write has ended
 }
 
-// begin registers a write. Call begin before reading the ledger. Then either a drain waits for the write, or the write sees the ledger
-// state that the drain's caller saw.
+// begin registers a write, so that a failback can wait for it to end (see drain). Call begin before reading the ledger. Then either the
+// failback waits for the write, or the write sees the failback in the ledger.
 func (w *inflightWrites) begin() (end func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -11,10 +11,12 @@ import (
 	hold "github.com/lockstep-kafka/lockstep/internal/zeroloss/held"
 )
 
-// With zero loss, a front withholds records that the other cluster doesn't have yet. The broker still counts a delivery for each withheld
-// record, and gives a record up after a few deliveries (Z9). So once a share group has reached withheld records, the proxy stops fetching
-// that partition for the group, even if the topic is not a mirror topic. The member keeps its locks until the other cluster has the
-// records, and then the proxy releases them.
+// This file makes share groups work with zero loss, also on topics that are not mirrored into this cluster. A front withholds records that
+// the other cluster doesn't have yet. The broker still counts each withheld record as delivered, and gives a record up after a few
+// deliveries (Z9).
+//
+// So once a share group has reached withheld records, the proxy stops fetching that partition for the group. The records stay locked for
+// the member. When the other cluster has them, the proxy releases the locks, and the broker delivers the records again.
 
 // Withholder is an optional interface of an Exchange. It reports which records the hold of zero_loss has removed from a response, because
 // the other cluster doesn't have them yet. The ShareFetch handler uses it to learn which locked records the member did not get.
@@ -36,8 +38,8 @@ type shareHold struct {
 	prunedAt time.Time
 }
 
-// groupPart identifies one partition as consumed by one share group, using the brokers' topic id. It is the key under which the group's
-// withheld records are remembered.
+// groupPart identifies one partition of one share group, using the brokers' topic id. Under this key, the proxy remembers the records that
+// the zero-loss hold keeps from the group because the other cluster doesn't have them yet.
 type groupPart struct {
 	group string
 	shareKey
@@ -50,8 +52,8 @@ type withheldRecords struct {
 	at time.Time
 }
 
-// stillUnsafe reports whether the records must still be withheld because the other cluster doesn't have them. It returns false after twice
-// the duration of a share group's record lock. From then on, only the copy's lag decides whether the partition is fetched.
+// stillUnsafe reports whether the other cluster still lacks the withheld records. While it does, the proxy doesn't fetch the partition for
+// the share group. After twice the duration of a record lock, the result is always false. mustExclude then decides by the copy's lag alone.
 func (w *withheldRecords) stillUnsafe(policy zeroloss.ReleasePolicy, now time.Time) bool {
 	return now.Sub(w.at) < 2*parkedFor && !policy.Passes(&w.Need)
 }
@@ -60,8 +62,9 @@ func (w *withheldRecords) stillUnsafe(policy zeroloss.ReleasePolicy, now time.Ti
 // is handled.
 func (h *Handlers) SetReleasePolicy(policy zeroloss.ReleasePolicy) { h.shareHold.policy = policy }
 
-// used reports whether the zero-loss hold has ever been active, in which case the proxy keeps all share sessions. The result never becomes
-// false again, because the proxy must add the partitions back that it has removed from the broker's sessions.
+// used reports whether the zero-loss hold has ever been active. If so, the proxy handles every ShareFetch itself, so that it can take
+// partitions with withheld records out of the broker's share session. The result stays true after the hold ends, because the proxy must put
+// those partitions back.
 func (s *shareHold) used() bool {
 	if s.policy != nil && !s.everActive.Load() && s.policy.Active() {
 		s.everActive.Store(true)
@@ -69,7 +72,8 @@ func (s *shareHold) used() bool {
 	return s.everActive.Load()
 }
 
-// trackWithheld registers a callback that remembers which records the exchange withholds from the response.
+// trackWithheld arranges to remember which records the zero-loss hold removes from this response. The proxy stops fetching their partitions
+// until the other cluster has the records, and then releases their locks.
 func (f *shareFetch) trackWithheld() {
 	x, ok := f.x.(Withholder)
 	h := f.h
@@ -95,10 +99,12 @@ func (f *shareFetch) trackWithheld() {
 	})
 }
 
-// mustExclude reports whether a partition must be removed from the broker's share session, so that withheld records use up no more
-// deliveries. A group that is behind still gets the records that both clusters have. That ends when the copy has lagged for as long as a
-// record lock lasts (parkedFor). The locks of withheld records then expire, and each further front would use up one more of their
-// deliveries.
+// mustExclude reports whether the proxy must stop fetching a partition for a share group because of the zero-loss hold. The broker counts a
+// withheld record as delivered, and gives it up after a few deliveries.
+//
+// A group that is behind normally still gets the records that both clusters have. But if the copy has lagged for as long as a record lock
+// lasts (parkedFor), all fetching stops. The locks of withheld records have then expired, so each front that fetched them would cost them
+// another delivery.
 func (f *shareFetch) mustExclude(p *sharePart) bool {
 	s := &f.h.shareHold
 	if !s.everActive.Load() {
@@ -112,8 +118,9 @@ func (f *shareFetch) mustExclude(p *sharePart) bool {
 	case lag >= parkedFor:
 		return true // The copy has made no progress for the duration of a lock, so the broker would deliver withheld records again.
 	case lag >= zeroloss.LagsAfter && (!f.reportsWithheld || !s.policy.End(&n).Known):
-		// The copy lags, so records may be withheld. Fetching is then too risky in two cases. The exchange can't report withheld records,
-		// so nothing would release them. Or it is unknown up to which offset both clusters have the records.
+		// The copy lags, so the hold may withhold records. The partition is not fetched if this request can't learn which records are
+		// withheld, because nothing would release their locks. Nor is it fetched if the offset up to which both clusters have the records
+		// is unknown.
 		return true
 	}
 
@@ -127,8 +134,9 @@ func (f *shareFetch) mustExclude(p *sharePart) bool {
 	return false
 }
 
-// releaseWithheld returns the acknowledgements that release withheld records once the other cluster has them. The broker would otherwise
-// deliver the records again only when their locks have expired.
+// releaseWithheld returns RELEASE acknowledgements for the records that the zero-loss hold has kept from the member. It returns nil while
+// the other cluster still lacks those records. The acknowledgements make the broker deliver the records again without waiting for their
+// locks to expire.
 func (f *shareFetch) releaseWithheld(p *sharePart) (acks []acknowledgement) {
 	w := p.withheld
 	if w == nil || w.stillUnsafe(f.h.shareHold.policy, f.h.now()) {

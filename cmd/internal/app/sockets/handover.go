@@ -168,8 +168,9 @@ func (s *Set) send(c *net.UnixConn) error {
 	return err
 }
 
-// listenPrivately listens on a Unix socket at path, and replaces any earlier socket there. Only this user may connect, because a process
-// that connects gets the clients' ports. So the socket is created in a private folder, and is moved to path after its mode has been set.
+// listenPrivately listens on a Unix socket at path, and replaces any earlier socket there. Any process that connects to this Unix socket is
+// sent Lockstep's listening TCP sockets, so only the current OS user may connect. To ensure that from the start, the socket is created in a
+// private folder, and is moved to path after its mode has been set.
 func listenPrivately(path string) (*net.UnixListener, error) {
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() != fs.ModeSocket {
 		return nil, fmt.Errorf("%s exists and is not a socket", path)

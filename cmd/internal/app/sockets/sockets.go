@@ -151,16 +151,19 @@ func (l *setListener) Close() error {
 	return l.Listener.Close()
 }
 
-// obtain binds a socket to the address. If the address is in use, obtain gets the socket from the old process. Binding is tried first,
-// because an old process in another network namespace has sockets with the same addresses, which are useless to this process.
+// obtain returns a listening socket for the address. It first tries to bind a new socket. If the address is in use, it requests the socket
+// from the Lockstep process that this one replaces.
+//
+// The order matters if that process runs in another network namespace. Its sockets may then have the right addresses, and still be useless
+// to this process.
 func (s *Set) obtain(want *net.TCPAddr) (*socket, error) {
 	k, err := bind(want)
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		return k, err
 	}
 	if s.drop(func(k *socket) bool { return !k.used && k.addr.Port == want.Port }) {
-		// systemd has passed a socket with this port but another host, so the configured host has changed. systemd closes its copy
-		// asynchronously, so the bind is retried.
+		// The port was blocked by a socket that systemd had passed in for a different host address, so the configured host has changed.
+		// drop has closed that socket, and told systemd to close its own descriptor too. systemd does so asynchronously, so retry the bind.
 		for try := 0; try < 100 && errors.Is(err, syscall.EADDRINUSE); try++ {
 			time.Sleep(10 * time.Millisecond)
 			k, err = bind(want)
@@ -251,7 +254,8 @@ func (s *Set) Release() {
 	closeAll(&s.offered)
 }
 
-// Close calls Release, and then lets a waiting new process begin to serve.
+// Close closes the Set's descriptors of the listening sockets. If a new Lockstep process is waiting to take the sockets over, Close also
+// signals that the new process may begin to serve.
 func (s *Set) Close() {
 	s.Release()
 	s.mu.Lock()

@@ -87,8 +87,8 @@ func (c Clusters) aclSelection() (mirror.ACLOptions, *mirror.TopicFilter, error)
 	return o, filter, err
 }
 
-// GainsOnReturn reports the additional rights that users would get by moving back from the destination to the source, when no mirror runs
-// in that direction. topics lists the mirrored topics.
+// GainsOnReturn checks a switch back to the source, for the case that no mirror copies in that direction. It reports the rights that users
+// would have on the source and don't have on the destination. topics lists the mirrored topics.
 func (c Clusters) GainsOnReturn(ctx context.Context, topics []string) ([]problem.Problem, error) {
 	o, filter, err := c.aclSelection()
 	if err != nil {

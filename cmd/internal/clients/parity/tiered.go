@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// Tiering reports the topics that use tiered storage on the source, but whose copies don't and won't use it. Tiering also returns the names
-// of these topics, in local.
+// Tiering reports the topics that use tiered storage on the source, but whose copies don't and won't use it. The second result lists the
+// names of these topics.
 func (c Clusters) Tiering(ctx context.Context, tiered []string) (r needs.Comparison, local []string, _ error) {
 	if len(tiered) == 0 {
 		return needs.Comparison{OKText: "no topic of the mirror has remote storage"}, nil, nil

@@ -29,11 +29,11 @@ const maxUsersListed = 1000
 // errNoSCRAM means that a cluster is older than Kafka 2.7, or hides the API.
 var errNoSCRAM = errors.New("no API")
 
-// Users reports each SCRAM user that exists only on the source. Lockstep can't copy users, because passwords can't be read. Users also
-// stores both clusters' lists of users in the parameter into.
+// Users compares the SCRAM users of the two clusters, and reports each user that exists only on the source. Lockstep can't copy such a
+// user, because passwords can't be read. The method also stores both clusters' lists of users in the parameter into.
 //
-// Users skips the logins that the fronts have observed, and the users that have an entry in the users file. Package needs checks those
-// logins, and also reports which clients use them.
+// The comparison skips the logins that the fronts have observed, and everyone who has an entry in Lockstep's users file. [needs.Judge]
+// checks those logins instead, and also reports which clients use them.
 func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Input) (r needs.Comparison, _ error) {
 	staying, err := mirror.NewACLOptions(nil, nil, c.Config.ACLs.ExcludePrincipals)
 	if err != nil {
@@ -89,8 +89,9 @@ func (c Clusters) Users(ctx context.Context, into *needs.Offers, known needs.Inp
 	return r, nil
 }
 
-// compareWithUsersFile returns the result of [Clusters.Users] when every listener swaps logins. The users file then determines which users
-// move. So a SCRAM user of the source that has no entry in the file causes only a warning.
+// compareWithUsersFile warns about the source's SCRAM users that have no entry in Lockstep's users file, and that no front has seen. It is
+// for installations in which every listener swaps logins. In those, the users file defines who is meant to work on the destination, so a
+// missing user doesn't forbid a switch.
 func compareWithUsersFile(names []string, seen map[needs.Login]bool, instances int) needs.Comparison {
 	r := needs.Comparison{OKText: "the logins of the users file are proven on " + plural.Of(instances, "instance") + " for the destination"}
 	if instances == 0 {
@@ -109,8 +110,8 @@ func compareWithUsersFile(names []string, seen map[needs.Login]bool, instances i
 	return r
 }
 
-// handleListError handles an error from listing a cluster's users. It adds a permanent error to r as a warning, and returns any other
-// error.
+// handleListError handles an error from listing a cluster's users. If Lockstep lacks the right to list them, or the cluster lacks the API,
+// handleListError adds a warning to r and returns nil. It returns any other error.
 func (c Clusters) handleListError(r *needs.Comparison, role string, err error) error {
 	const what = "whether the destination has the source's users"
 	switch {

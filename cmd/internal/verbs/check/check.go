@@ -161,8 +161,8 @@ func (k *checker) addClusterFlag(where string) problem.Wording {
 	}}
 }
 
-// addUnknown adds a warning about something that the check could not determine. The argument unknown names that thing in a few words. If
-// these words are not empty, the first line of the output includes them even when the check passes.
+// addUnknown adds a warning about something that the check could not determine. The first argument names that thing in a few words, and may
+// be empty. These words appear in the first line of the output, even when the check passes.
 func (k *checker) addUnknown(unknown, where, what, format string, args ...any) {
 	k.add(Warn, where, what, format, args...)
 	k.findings[len(k.findings)-1].Unknown = k.formatWithNames("%v", []any{errors.New(unknown)}).Words

@@ -94,7 +94,7 @@ func (k *checker) readOffer(
 	unknown("which limits the brokers of the "+role+" set for clients", err)
 	o.Durability, err = capabilities.ReadDurability(ctx, s.cl, all.Topics, selected)
 	unknown("how safely the "+role+" keeps its topics", err)
-	// The comparison of the clusters' users also needs the right to read ACLs, and reports if that right is missing.
+	// The error is ignored. A separate check, which compares the two clusters' users, also reads the ACLs and reports if it may not.
 	o.Rights, _ = capabilities.ReadRights(ctx, s.cl)
 	return o
 }

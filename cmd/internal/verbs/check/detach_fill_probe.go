@@ -20,8 +20,9 @@ import (
 // This file tries a fill on a temporary test topic, to find out whether the destination allows fills and how fast they are.
 
 const (
-	// worthMeasuring is a threshold for the fills' duration, as estimated for idle brokers. Above the threshold, the check spends a few
-	// seconds on measuring the real rate.
+	// worthMeasuring decides whether `lockstep check` measures the speed of a fill. The command first estimates how long filling the
+	// mirror's partitions would take on idle brokers. If the estimate exceeds worthMeasuring, it spends a few seconds on measuring the real
+	// rate.
 	worthMeasuring = 10 * time.Second
 	probeRounds    = 4
 	probeTimeout   = 15 * time.Second

@@ -11,9 +11,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// checkOldOffsets reports which topics will still have their records at the source's offsets after a detach. toFill holds the partitions
-// that are still to be filled. withRoom lists the topics in toFill whose fill goes beyond the source's offsets, to leave room for holes.
-// view may be nil.
+// checkOldOffsets reports which topics keep their offsets after a detach. In such a topic, the destination's brokers store each record at
+// the offset that it has on the source.
+//
+// toFill holds the partitions that are still to be filled. withRoom lists the topics in toFill that will be filled beyond the source's
+// offsets, and so won't keep their offsets. view may be nil.
 func (k *checker) checkOldOffsets(mirror string, view *ledger.View, selected kadm.TopicDetails, toFill kadm.TopicsSet, withRoom []string) {
 	const what, shown = "old offsets", 5
 	var kept, lost, shifted []string
@@ -31,9 +33,9 @@ func (k *checker) checkOldOffsets(mirror string, view *ledger.View, selected kad
 				keeps = keeps && toFill.Lookup(topic, n)
 				continue
 			}
-			// lead is how far the brokers' offsets are ahead of those that clients see, and each hole in the source's log
-			// lowers it by one. A fill with Room has gone beyond the source's offsets, to allow for such holes. Room and a
-			// negative lead both mean that the records don't lie at the source's offsets on the brokers.
+			// lead is the brokers' offset minus the source's offset. A hole takes up an offset on the source but none in the copy, so each
+			// hole lowers lead by one. The topic loses its offsets if lead is negative, or if the log was filled beyond the source's
+			// offsets on purpose (Room). Any other positive lead counts as shifted, which a recopy can repair.
 			lead, _ := p.Lead()
 			keeps = keeps && f.Room == 0 && lead >= 0
 			moved = moved || f.Shifted(p)

@@ -132,8 +132,9 @@ func partitionsToFill(view *ledger.View, selected kadm.TopicDetails) (toFill kad
 	return toFill, unfilled
 }
 
-// fillTargets returns the offset up to which each partition would be filled. It also returns the topics whose fill would go beyond the
-// source's end, to leave room for holes.
+// fillTargets returns the offset up to which each partition would be filled. It also returns the topics that would be filled beyond the
+// source's end, because holes are expected in them. A hole takes up an offset on the source but none in the copy. So without that head
+// start, the copy's offsets would fall behind the source's.
 func fillTargets(
 	ctx context.Context,
 	m *config.Mirror,

@@ -107,10 +107,12 @@ func mirrorsFrom(p *ledger.Partition, cluster string) bool {
 	return p.Record.SourceCluster == cluster && p.Record.State.Active() // Active includes PAUSED and FAILED, but not STOPPED.
 }
 
-// sharedUpTo returns the offset below which the source's partition equals the destination's, if the source's partition is a failed-over
-// copy of the destination's. p is the partition's entry in the source's ledger, which stores the first offset that was not mirrored. source
-// is the current id of the source's topic. cluster and topic are the destination's ids. The result is -1 if p has no valid offset for these
-// ids.
+// sharedUpTo returns the offset below which a partition is the same on both clusters, for a mirror that is about to fail back. The mirror's
+// source then holds a failed-over copy of the destination's partition. The result is the first offset that was not copied before that
+// failover, or -1 if p has no such offset for the given ids.
+//   - p is the partition's entry in the source's ledger.
+//   - The second argument is the topic's current id on the source.
+//   - The last two arguments are the destination's cluster id and the topic's id on the destination.
 func sharedUpTo(p *ledger.Partition, source ledger.ID, cluster string, topic ledger.ID) int64 {
 	if p == nil || p.Record == nil || p.Record.TopicID != source {
 		return -1

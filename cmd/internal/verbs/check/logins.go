@@ -61,7 +61,8 @@ func (k *checker) checkLogins(ctx context.Context, c *config.Config, clusters [2
 }
 
 // reportLogins adds the findings of checkLogins for one cluster. A refused password fails the check if the login is swapped, or if a client
-// has been observed to use the login. Otherwise the refusal is a warning, because the SASL mechanism was a guess.
+// has been observed to use the login. For any other login, checkLogins had to guess which SASL mechanism the client uses, so a refusal is
+// only a warning.
 func (k *checker) reportLogins(results *needs.LoginReport, side epoch.Side, name string) {
 	report := func(fails bool, state needs.State, explain func(string) (string, string)) {
 		level := Warn

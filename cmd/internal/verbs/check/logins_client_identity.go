@@ -42,8 +42,8 @@ func (k *checker) checkClientIdentities(ctx context.Context, s *checkedCluster, 
 			k.add(Fail, s.where, "identity", "%v", err)
 		case issuer == nil:
 		case l.Swaps(cluster):
-			// The listener swaps logins for this cluster, so the brokers need not request a certificate. If they do request one,
-			// checkLogins presents it.
+			// The listener swaps logins for this cluster: Lockstep logs in on the client's behalf, which can work without a certificate.
+			// checkLogins tests those logins, and presents a certificate if the brokers request one.
 		case !settings.Enabled || l.At[cluster.Name].Plaintext:
 			k.add(Warn, s.where, "identity", "%s has no effect at these brokers, because they are reached without TLS", key)
 		default:
@@ -53,8 +53,8 @@ func (k *checker) checkClientIdentities(ctx context.Context, s *checkedCluster, 
 	}
 }
 
-// tryIdentity connects to each broker with a certificate that issuer has signed for an unused name. If port is 0, tryIdentity connects to
-// the brokers' ports that Lockstep itself uses.
+// tryIdentity tests whether the brokers accept the certificates that a listener issues for its clients. It issues a certificate for a
+// made-up client, and connects to each broker with it. If port is 0, tryIdentity connects to the brokers' ports that Lockstep itself uses.
 func tryIdentity(ctx context.Context, s *checkedCluster, settings config.TLS, port int, issuer *tlsconf.Issuer) (Level, string) {
 	files, err := settings.WithCertificate(config.BrokerCertificate{}).Client(s.where)
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// checkDeselected warns about each mirrored topic that the configuration no longer selects. Excluding a topic can fail the topic over even
-// while the source is down, so this check works without the source.
+// checkDeselected warns about each mirrored topic that the configuration no longer selects. If topics.exclude matches such a topic,
+// Lockstep may fail the topic over. That happens even while the source is down, so this check must not depend on the source.
 func (k *checker) checkDeselected(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, dst *checkedCluster) {
 	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()

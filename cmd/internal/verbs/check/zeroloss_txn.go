@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 )
 
-// checkZeroLossTransactions reports brokers that are too old for zero_loss.transactions, because no transaction could end at such a broker.
-// dst may be nil.
+// checkZeroLossTransactions reports brokers that are too old for zero_loss.transactions. With that setting, Lockstep needs the
+// DescribeTransactions API of Kafka 3.0 before it lets a transaction end. dst may be nil.
 func (k *checker) checkZeroLossTransactions(ctx context.Context, m *config.Mirror, src, dst *checkedCluster) {
 	const what = "zero_loss"
 	fit := true

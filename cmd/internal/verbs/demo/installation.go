@@ -55,8 +55,8 @@ type installation struct {
 	dir       string // the folder with the instances' configuration files
 	clusters  [2]*kfake.Cluster
 	instances [2]*instance
-	// clientOpts holds client options for each cluster. A client with these options reads only that cluster, and gets the same offsets as
-	// at the front.
+	// clientOpts holds the options for a client that reads one particular cluster, whichever cluster the front leads to. Such a client goes
+	// through a proxy of that cluster, so it sees the same offsets as the front's clients.
 	clientOpts   [2][]kgo.Opt
 	closeProxies []func()
 	api          *admin.Client // a client of the admin API of the standby's instance

@@ -39,8 +39,8 @@ func (d *demo) stages() []stage {
 	}
 }
 
-// runStages runs the stages in order, and then verifies the records. When the context pace is cancelled, runStages skips the remaining
-// stages. It doesn't interrupt the current stage, because the records can be counted only after a complete stage.
+// runStages runs the stages in order, and then verifies the records. If its context is cancelled, runStages skips the remaining stages. It
+// doesn't interrupt the current stage, because the records can be counted only after a complete stage.
 func (d *demo) runStages(pace context.Context) error {
 	step := func(do func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(pace), stepTimeout)

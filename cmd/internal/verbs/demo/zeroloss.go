@@ -37,11 +37,11 @@ func (s *installation) enableZeroLoss(ctx context.Context) error {
 	})
 }
 
-// delayPrimaryFetches delays all of the primary's Fetch responses from now on, so that the mirror lags. It returns between two of the
-// mirror's fetches.
+// delayPrimaryFetches delays all of the primary's Fetch responses from now on. It waits for a few delays, and returns partway through the
+// next one. So the mirror lags when the caller kills the primary.
 //
-// Delaying the writes to the standby instead would not demonstrate zero loss. The standby's instance survives the primary, and would still
-// write the records that it has already fetched.
+// Delaying the writes to the standby instead would not demonstrate zero loss. The standby's instance keeps running after the primary is
+// killed, and would still write the records that it has already fetched.
 func (s *installation) delayPrimaryFetches(ctx context.Context) {
 	c := s.clusters[primary]
 	c.ControlKey(int16(kmsg.Fetch), func(kmsg.Request) (kmsg.Response, error, bool) {

@@ -49,7 +49,8 @@ type Options struct {
 	Source, Proxy []kgo.Opt
 	View          *ledger.View // the in-memory copy of the ledger, which must already be running
 	Writer        *ledger.Writer
-	// Journal is the log in which Lockstep stores how far both clusters have each partition under zero_loss. The drill starts reading it.
+	// Journal gives access to the topic in which zero_loss stores each partition's safe offset. Both clusters have the records below that
+	// offset. The drill starts the Journal, and uses the safe offsets to check that its failover loses none of these records.
 	Journal *journal.Journal
 	// Command sends a command to the running Lockstep. It waits for the command to finish, at most until shortly before the context's
 	// deadline.
@@ -57,9 +58,10 @@ type Options struct {
 	// Problems returns the problems that the running Lockstep's verdict lists.
 	Problems func(context.Context) ([]problem.Problem, error)
 
-	MaxPartitions int           // the most partitions that all stand-ins together may have
-	Newest        int64         // how many offsets at the end of each real partition are compared
-	StepTimeout   time.Duration // the timeout of each step
+	MaxPartitions int // the most partitions that all stand-ins together may have
+	// Newest is the number of offsets at the end of each real partition in which the drill compares the copy with the source.
+	Newest      int64
+	StepTimeout time.Duration // the timeout of each step
 	// HeartbeatTimeout is how long the instances wait for the drill to renew its note in the ledger, before they end the drill. See
 	// [ledger.Drill].
 	HeartbeatTimeout time.Duration
@@ -122,7 +124,7 @@ func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 			"name fewer topics, or allow that with --max-partitions %[1]d", n)
 	}
 	producing := []kgo.Opt{kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.UnknownTopicRetries(-1)}
-	// Before Kafka 2.8, an idempotent producer needs a right on the whole cluster (KIP-679).
+	// This client is not idempotent, because an idempotent producer needs a right on the whole cluster before Kafka 2.8 (KIP-679).
 	d.source, err = kgo.NewClient(slices.Concat(o.Source, producing, []kgo.Opt{kgo.DisableIdempotentWrite()})...)
 	if err != nil {
 		return nil, err

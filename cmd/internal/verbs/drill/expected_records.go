@@ -12,14 +12,15 @@ import (
 // expectedLog holds the expected contents of one partition of a drill's stand-in topic, based on the records that the drill has written.
 // The drill uses it to check the records and offsets that Lockstep returns.
 type expectedLog struct {
-	topic              string
-	partition          int32
-	sent               int
-	acked              map[int64]string // the values that the source has acknowledged, by offset
-	end                int64            // the offset after the last acknowledged record
-	visibleEnd         int64            // a high watermark that the proxy had reached before the failover
-	failoverEnd        int64            // the offset at which the mirrored records ended at the failover
-	valueAfterFailover string           // the value that the drill wrote at failoverEnd after the failover
+	topic     string
+	partition int32
+	sent      int
+	acked     map[int64]string // the values that the source has acknowledged, by offset
+	end       int64            // the offset after the last acknowledged record
+	// Consumers of the copy could read up to visibleEnd before the failover, so the failover must keep all records below it.
+	visibleEnd         int64
+	failoverEnd        int64  // the offset at which the mirrored records ended at the failover
+	valueAfterFailover string // the value that the drill wrote at failoverEnd after the failover
 
 	next  int64 // the offset that the consumer must read next
 	epoch int32 // the leader epoch of the last record that the consumer has read
@@ -36,7 +37,9 @@ func (l *expectedLog) newRecord(side string) *kgo.Record {
 
 // checkNext checks that r is the record that the consumer should read next after the failover.
 func (l *expectedLog) checkNext(r *kgo.Record) error {
-	want, known := l.acked[r.Offset] // a retried write may have left a duplicate that was never acknowledged
+	// If a write was retried, the offset may hold a duplicate that was never acknowledged. known is false then, and the value is not
+	// checked.
+	want, known := l.acked[r.Offset]
 	if r.Offset == l.failoverEnd {
 		want, known = l.valueAfterFailover, true
 	}
@@ -69,7 +72,8 @@ func (ls expectedLogs) of(topic string, partition int32) *expectedLog {
 	return &expectedLog{topic: topic, partition: partition, next: -1}
 }
 
-// offsets calls the function at with each partition's expected log, and returns the resulting offsets.
+// offsets returns one offset for each partition of the stand-in topics. The given function chooses that offset from the partition's
+// expected contents.
 func (ls expectedLogs) offsets(at func(*expectedLog) int64) (out kadm.Offsets) {
 	for _, l := range ls {
 		out.AddOffset(l.topic, l.partition, at(l), -1)

@@ -24,7 +24,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/late"
 )
 
-// The drill's steps in this file only read, so they are safe to run on real topics.
+// The drill's steps in this file only read. So they are safe to run on the operator's real topics, and not just on the drill's stand-in
+// topics.
 
 func (d *drill) check(ctx context.Context) (string, error) {
 	if s := d.View.MirrorSettings(d.Mirror); s != nil && s.Deleted {
@@ -147,7 +148,7 @@ func (d *drill) measureLoss(ctx context.Context, topics []string) (string, error
 	return text, nil
 }
 
-// maxCounted limits how many offsets of a partition are read only to count their records.
+// maxCounted is the largest range of offsets that the drill fetches from one partition to count its records.
 const maxCounted = 10_000
 
 // countCommitted returns an upper bound for the number of committed records in [from, to) on the source. It may read only a part of the

@@ -229,8 +229,9 @@ func (d *drill) readBack(ctx context.Context) (string, error) {
 // failBack mirrors the stand-ins again. It checks that the failback truncates exactly the records that were written to the destination
 // after the failover.
 func (d *drill) failBack(ctx context.Context) (string, error) {
-	// Make the source's log longer than the destination's. The destination has one record that was written after the failover. With a
-	// shorter or equal source, the destination's old high watermark would look as if the mirror had caught up.
+	// Write two more records to the source, so that its log is longer than the destination's, which has one record from after the failover.
+	// Otherwise the wait at the end of this step could take the destination's high watermark from before the failback as proof that the
+	// mirror has caught up.
 	if err := d.produce(ctx, 2); err != nil {
 		return "", err
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// tokenFile is the path of the peer's admin token, if the first Lockstep's configuration has no token file.
+// tokenFile is the path of the admin token in the generated configuration, if the existing configuration names no token file.
 const tokenFile = "/etc/lockstep/token"
 
 // File returns the text of the configuration file for a peer, a second Lockstep that runs the named mirror in the opposite direction. first
@@ -58,9 +58,9 @@ func File(first *config.Config, mirror, address string) (string, error) {
 	return heading(c, address) + string(text) + grantComments(first, c), nil
 }
 
-// derive builds the peer's configuration from the first Lockstep's, with the source and the destination exchanged. The peer's listener has
-// another port than the first Lockstep's. All other ports are shifted by the same difference, so that the two Locksteps can share a
-// machine.
+// derive builds the configuration of a peer: a second Lockstep that mirrors in the opposite direction. It starts from the existing
+// Lockstep's configuration (first), and exchanges the source and the destination. The peer listens at address instead of the existing
+// listener's port. All other ports move by as much as that port does, so that both Locksteps can share a machine.
 func derive(first *config.Config, plain config.Listener, m config.Mirror, address string) (*config.Config, error) {
 	host, port := split(address)
 	ip := net.ParseIP(host)
@@ -87,8 +87,9 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 	c.Listeners = []config.Listener{own}
 	c.Destination = config.Destination{Bootstrap: m.Source.Bootstrap, TLS: m.Source.TLS, SASL: m.Source.SASL}
 
-	// The peer's source is the first Lockstep's destination, reached through the first Lockstep's listener. The SASL login passes through
-	// to the brokers, so the peer uses the login for that destination. TLS ends at the listener.
+	// The new configuration mirrors from the cluster in first.Destination, and connects to it through the existing Lockstep's listener.
+	// That listener passes SASL logins through to the brokers, so the login is the one in first.Destination. TLS, in contrast, ends at the
+	// listener.
 	m.Source = config.Source{
 		Bootstrap: []string{
 			join(cmp.Or(plain.SNI.BootstrapHost, plain.AdvertisedHost, plainHost), cmp.Or(plain.SNI.AdvertisedPort, plainPort)),
@@ -154,9 +155,9 @@ func selfSigned(t config.ListenerTLS) bool {
 	return bytes.Equal(leaf.RawIssuer, leaf.RawSubject)
 }
 
-// grantComments returns YAML comments with the commands that give the peer's users their rights. The commands refer to each cluster by its
-// role in the first Lockstep's configuration. So they name the same files with administrators' logins as the commands that `lockstep init`
-// prints.
+// grantComments returns YAML comments with the commands that grant the rights which the new configuration c needs on both clusters. Each
+// command names a file with an administrator's login for the "source" or the "destination". These two words refer to the roles in the
+// existing configuration (first), so that the file names are the same as in the output of `lockstep init`.
 func grantComments(first, c *config.Config) string {
 	var b strings.Builder
 	m := &c.Mirrors[0]

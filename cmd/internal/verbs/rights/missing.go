@@ -111,8 +111,8 @@ func tryGrant(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, e
 		err = brokerprobe.Group(ctx, broker, g.sampleName())
 	}
 
-	// The operation All includes Delete, which is tested by deleting a group. That is safe for a grant on a prefix, because the group's
-	// name is then made up.
+	// The operation All includes Delete, which can be tested by deleting a group. The test is made only if the grant covers a prefix of
+	// names. It then uses a made-up name with that prefix, so no real group is deleted.
 	groupPrefix := g.Kind == Group && g.Prefix
 	if err == nil && groupPrefix && slices.Contains(g.Operations, "All") {
 		var resp *kmsg.DeleteGroupsResponse

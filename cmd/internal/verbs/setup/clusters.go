@@ -23,8 +23,8 @@ import (
 // queryTimeout limits the total time of the requests to a cluster after the connection has succeeded.
 const queryTimeout = 30 * time.Second
 
-// stagedLogin returns a cluster's connection settings, with paths that point into the temporary folder. The secrets stay in that folder
-// until the configuration is written.
+// stagedLogin returns the settings with which `lockstep init` connects to a cluster before it has written the configuration. Until then,
+// the files with passwords and keys lie in a temporary folder. So the settings refer to the files in that folder.
 func (p *draft) stagedLogin(s *clusterInfo) config.Source {
 	return s.LoginWithSecretsAt(filepath.Join(p.files.tempDir, s.role+"-"))
 }

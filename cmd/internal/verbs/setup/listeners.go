@@ -216,7 +216,8 @@ func (p *draft) loginNotes() []string {
 	switch from, to := p.src.Login.SASL, p.dst.Login.SASL; {
 	case from.Mechanism == to.Mechanism && (p.OneWay || from.Username == to.Username):
 		return nil
-	case p.OneWay: // logins can't be swapped if a cluster is read-only
+	case p.OneWay:
+		// Don't suggest swapping logins. Swapping needs a ledger on both clusters, and the source of a one-way mirror has none.
 		return []string{
 			"The two logins are of different kinds. Clients keep theirs at a switch, so " +
 				p.dst.displayName() + " must accept those of " + p.src.displayName(),

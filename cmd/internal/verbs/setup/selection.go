@@ -37,7 +37,9 @@ func (p *draft) selectionNotes() (notes []string) {
 				x, topics.Exclude[excluding]))
 		}
 	}
-	if p.bothWays && p.OneWay { // OneWay may have been set by inspectClusters, and not by the user
+	if p.bothWays && p.OneWay {
+		// MirrorMaker's file replicates in both directions, but the new configuration won't. The user may not expect that, because OneWay
+		// is also set automatically for a source that is too old.
 		notes = append(notes, "This file mirrors nothing back. docs/how-to/read-only.md says how to set up the way back")
 	} else if p.bothWays {
 		notes = append(notes, "The way back needs no flow of its own: after a switch, "+p.src.displayName()+" follows "+p.dst.displayName())

@@ -241,8 +241,8 @@ func (p *draft) render() (*config.Config, string, error) {
 	m := &p.mirror
 	m.Source = p.src.LoginWithSecretsAt(filepath.Join(p.files.secretsDir, "source-"))
 	m.Topics.OnExclude = config.OnExcludeHold
-	// A migration ends with a detach, for which same_offsets keeps the offsets. Enable the setting now, because it can't be enabled after
-	// the copy has begun.
+	// A migration ends with a detach, after which clients use the destination's brokers directly. same_offsets lets them go on with the
+	// source's offsets there. Enable the setting now, because it can't be enabled after the copy has begun.
 	m.SameOffsets.Enabled = !p.Standby
 	if p.src.hasAuthorizer && p.dst.hasAuthorizer && !p.noACLs { // a switch is refused while the clients' ACLs are missing on the destination
 		m.ACLs.Enabled = true

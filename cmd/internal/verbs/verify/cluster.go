@@ -196,8 +196,8 @@ func (c cleanupConfig) mayHaveDeleted(timestamp int64) bool {
 func (p *partitionJob) deletableOnSource(timestamp int64) bool {
 	src, dst := p.src.configs, p.dst.configs
 	if src.expired(timestamp) {
-		// The source is about to delete the record too. So the record may be missing on the destination, but only if the destination's
-		// retention explains that.
+		// The record has expired on the source, which is about to delete it too. Its absence on the destination is acceptable if the
+		// destination's own retention can have deleted it.
 		return dst.mayHaveDeleted(timestamp)
 	}
 	if !src.known || !dst.known {

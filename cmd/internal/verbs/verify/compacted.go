@@ -32,8 +32,8 @@ type unmatchedKey struct {
 
 var errTooManyKeys = errors.New("more keys than may be in memory")
 
-// keyTable holds the keys of a compacted partition whose newest record so far was found on only one of the two clusters. It lets the
-// comparison distinguish the effects of compaction from real differences.
+// keyTable is a set of record keys, used while a compacted partition is compared. A key is in the table if its newest record so far was
+// found on only one of the two clusters. The table lets the comparison distinguish the effects of compaction from real differences.
 //
 // The table has few keys, unless one cluster's cleaner has just run. It stores 64-bit hashes, so with a million keys a collision hides a
 // difference with a chance of about 1 in 10^7. A collision never causes a false difference. At the end, resolveUnmatched

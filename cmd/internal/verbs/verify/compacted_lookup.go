@@ -53,8 +53,8 @@ func (p *partitionJob) resolveUnmatched(ctx context.Context, t *keyTable) (*Diff
 	return d, nil
 }
 
-// findUnexplained reads the partition again from one cluster, which the argument lacking names. It returns the keys whose newest record is
-// missing on that cluster, except where compaction or retention explains the absence.
+// findUnexplained reads the partition again from the given cluster. It returns the keys whose newest record is missing on that cluster,
+// except where compaction or retention explains the absence.
 func (p *partitionJob) findUnexplained(ctx context.Context, t *keyTable, lacking side) ([]unmatchedKey, error) {
 	type seen struct {
 		unmatchedKey
@@ -99,7 +99,8 @@ func (p *partitionJob) findUnexplained(ctx context.Context, t *keyTable, lacking
 	var unexplained []unmatchedKey
 	for _, w := range wanted {
 		switch {
-		case w.tombstone && !w.older: // the tombstone is gone, and so are the records that it deleted
+		case w.tombstone && !w.older:
+			// This cluster lacks the tombstone, but has no older record with its key either. Compaction explains that.
 		case w.offset < start && (lacking == onSource || p.deletableOnSource(w.timestamp)):
 		default:
 			unexplained = append(unexplained, w.unmatchedKey)

@@ -240,7 +240,8 @@ func (p *partitionJob) comparePass(ctx context.Context, keys *keyTable) (epochRa
 // ensure that.
 func (p *partitionJob) compareEnds(ctx context.Context) (*Difference, error) {
 	if p.dst.end > p.src.end && p.caughtUp {
-		// With CaughtUp, the source's end offset was read first instead, so it may be out of date.
+		// With the option CaughtUp, the source's end offset was read before the destination's. The source may have grown in between, so
+		// read its end again.
 		end, err := p.src.c.offset(ctx, p.at, logread.Stable)
 		if err != nil {
 			return nil, fmt.Errorf("end of the source: %w", err)

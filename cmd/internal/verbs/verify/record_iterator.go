@@ -160,7 +160,8 @@ func (w *recordIterator) skip(offset int64) {
 	}
 	if !w.decoded {
 		if w.batch.BaseOffset() < offset {
-			// The batch now begins below w.from, so decode it as loadBatch would.
+			// The new start offset lies inside the current batch, so the batch can't be compared as a whole. Decode it, which drops the
+			// records below that offset.
 			if err := w.decode(); err != nil {
 				return // the next use of the batch returns the same error
 			}

@@ -118,8 +118,9 @@ func (r *verifier) run(ctx context.Context) error {
 	return errors.Join(g.Wait(), r.resumeFile.save())
 }
 
-// plan lists the partitions to compare, with their start and end offsets. Unless CaughtUp is set, it reads the destination's end offsets
-// before the source's. The source must then have every record below the destination's end.
+// plan lists the partitions to compare, with their start and end offsets. It normally reads the destination's end offsets before the
+// source's, so a correct copy can't appear to be ahead of the source. With the option CaughtUp, which reports lag as a difference, it reads
+// them in the opposite order.
 func (r *verifier) plan(ctx context.Context) ([]*partitionJob, error) {
 	srcTopics, err := r.src.topics(ctx, r.o.Topics...)
 	if err != nil {

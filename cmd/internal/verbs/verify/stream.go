@@ -107,7 +107,8 @@ const emptyRetryTime = 5 * time.Second
 
 // fetchRetryingEmpty fetches the beginning of [from, to), and accepts an empty response only after retrying for emptyRetryTime. A broker's
 // response is empty if the log cleaner has removed the rest of the log. But the proxy's response can also be empty for a short time, after
-// the destination's leader epoch has risen. The mirror then has to write some already copied records again (H31).
+// the destination's leader epoch has risen. Batches that were copied under the new epoch are then hidden from clients, until the mirror
+// notices the epoch and writes them again (H31).
 func (c *cluster) fetchRetryingEmpty(ctx context.Context, at partkey.Key, from, to int64) fetchResult {
 	for began, pauses := time.Now(), backoff.New(10*time.Millisecond, time.Second); ; {
 		got := c.fetch(ctx, at, from, to)

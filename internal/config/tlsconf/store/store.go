@@ -44,10 +44,11 @@ func Passwords(file []byte) []string {
 type parsedFile struct {
 	isText  bool // the file was read as PEM text, not as a keystore
 	trusted [][]byte
-	chains  [][][]byte // each chain begins with the certificate of a key
+	chains  [][][]byte // each chain begins with its leaf certificate, followed by the issuers
 	// Each function in keys decrypts one private key. Decryption is deferred, because loading certificate authorities needs no keys.
 	keys []func() (crypto.Signer, error)
-	// verifyChecksum checks the keystore's checksum, which needs the store's password. It is nil if there is no checksum left to check.
+	// verifyChecksum checks the keystore's checksum, which needs the store's password. It is nil if the file's format has no checksum, or
+	// if the checksum was already checked while the file was parsed.
 	verifyChecksum func() error
 }
 

@@ -18,14 +18,15 @@ func Read(fd int, p []byte) (int, error) {
 // Write is write(2).
 func Write(fd int, p []byte) (int, error) { return Writev(fd, [][]byte{p}) }
 
-// These constants limit the size of a write that bypasses the scheduler, because the garbage collector can't stop the goroutine during such
-// a write.
+// These constants limit the size of a write that is made as a raw system call, without notifying Go's scheduler. The garbage collector
+// can't stop a goroutine during such a call, so the call must be short.
 const (
 	maxBytes   = 1 << 20
 	maxBuffers = 32
 )
 
-// Writev is writev(2). A write that exceeds maxBytes or maxBuffers uses an ordinary system call, which notifies the scheduler.
+// Writev is writev(2). It normally makes a raw system call, which doesn't notify Go's scheduler. If the write exceeds maxBytes or
+// maxBuffers, it makes an ordinary system call instead.
 func Writev(fd int, bufs [][]byte) (int, error) {
 	var iov [maxBuffers]syscall.Iovec
 	size := 0

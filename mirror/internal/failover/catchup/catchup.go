@@ -31,7 +31,7 @@ type Observation struct {
 	Mine     bool      // Mine means that this instance must catch the partition up. The fields below are valid only then.
 	Position int64     // the source offset up to which the partition is mirrored
 	Agreed   bool      // the partition is being mirrored, and the source has confirmed that both logs agree
-	Appended time.Time // the latest time at which the source may have received its last record
+	Appended time.Time // an upper bound on the time of the source's last write
 	Failed   bool
 	// Excused means that the partition is being filled, or that the destination is unreachable. The partition could not fail over then
 	// anyway, so it doesn't count as stalled.
@@ -63,14 +63,15 @@ type partition struct {
 // Tracker follows the partitions of one failover while they catch up with the source, and decides when they should fail over. The zero
 // value is ready to use.
 type Tracker[K comparable] struct {
-	// Fenced means that a switch makes the clients' writes wait, and itself checks for producers that bypass the fronts. So the source's
-	// first reported end offsets are final.
+	// Fenced means that the failover is part of a switch. The fronts have halted the clients' writes, and the switch checks for producers
+	// that bypass the fronts. So the Tracker treats the source's end offsets as final, and doesn't wait for further writes.
 	Fenced bool
 
 	parts     map[K]*partition
 	lastWrite time.Time // when the source was last known to be written to
-	reached   time.Time // when every partition had reached the source's end offset of the first round
-	lastRound bool      // the producers' grace period is over, and the offsets to reach are final
+	reached   time.Time // when all partitions had reached the end offsets that the source first reported
+	// lastRound means that the source's producers have had the time Grace to finish, and the offsets to reach are final.
+	lastRound bool
 }
 
 // Round processes the results of one round of requests, which were sent to the source at the time now. It reports whether the partitions
@@ -169,8 +170,8 @@ func (p *Tracker[K]) add(now time.Time, k K, s Observation) *partition {
 	}
 	x := &partition{first: s.End, end: s.End, target: s.End, position: s.Position, began: now, progressed: now}
 	p.parts[k] = x
-	// If a partition is already at the source's end, the time of its last write is known. So the failover of an idle topic need not first
-	// watch the topic for writes.
+	// A failover waits until the source has had no write for IdleAfter. If the partition is fully copied, s.Appended already shows when the
+	// last write was. So a topic without recent writes can fail over at once.
 	switch {
 	case !s.Mine || s.PermanentError != "":
 	case !s.Agreed || s.Position < s.End:

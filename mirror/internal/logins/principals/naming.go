@@ -84,8 +84,8 @@ func (n Translator) PossiblePrincipals(u *users.User, side epoch.Side, brokers M
 	case users.Unknown:
 		return nil, false
 	}
-	// Without SASL, the brokers derive the principal from the certificate that Lockstep presents to them, which depends on the client's
-	// listener.
+	// Without SASL, the brokers derive the principal from the certificate that Lockstep presents to them. Lockstep may present a different
+	// certificate for each of its listeners, so the user may have several principals.
 	certain = true
 	for _, shown := range n.Certificates.Shown(u, side) {
 		switch {

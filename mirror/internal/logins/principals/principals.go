@@ -52,17 +52,18 @@ func (n Translator) Excluded(list []*regexp.Regexp, principal string) bool {
 	if topicrules.Matches(list, principal) {
 		return true
 	}
-	hasOtherName := ok && renamed != principal // ok is false if the principal has no name at the destination.
+	hasOtherName := ok && renamed != principal // ok is false if the users file has no translation for the principal.
 	return hasOtherName && topicrules.Matches(list, renamed)
 }
 
-// MayMove reports whether a switch may move clients that have this principal on the source to the destination. Some authorizers have
-// principal types other than User, such as Group. Any user may belong to such a principal, so the result for it is true.
+// MayMove reports whether a switch may move any client that has the given source principal. Some authorizers have principal types other
+// than User, such as Group. Any user may belong to such a principal, so the result for it is true.
 func (n Translator) MayMove(principal string) bool {
 	if n.AllowsUnlisted || !strings.HasPrefix(principal, User) {
 		return true
 	}
-	// MayMove doesn't query the brokers. So it can't assume that they use the default rules for certificate subjects.
+	// MayMove doesn't query the brokers' configs, and assumes Kafka's defaults. The exception is ssl.principal.mapping.rules, which is
+	// treated as unknown. So a principal that comes from a certificate counts as uncertain.
 	brokers := DefaultMappingRules()
 	brokers.subjectRules = nil
 	return slices.ContainsFunc(n.Table.All(), func(u *users.User) bool {

@@ -2,8 +2,9 @@ package exposure
 
 import "time"
 
-// paceWindow is the minimum period over which the catch-up rate is averaged, once a backlog is that old. A quota allows a burst and then
-// nothing for many seconds. Over a shorter period, the rate would swing between too high and zero.
+// paceWindow is the period over which the catch-up rate is averaged, at least. Only a younger backlog is averaged over a shorter time. The
+// period is long because a broker that throttles the mirror sends a burst, and then nothing for many seconds. A short average would swing
+// between too high and zero.
 const paceWindow = 30 * time.Second
 
 // Observation is a partition's mirroring position, lag and copied bytes at one moment. Comparing two observations shows how fast the
@@ -28,10 +29,12 @@ type Pace struct {
 // compute how fast the partition is catching up.
 type paceBaseline struct {
 	base, next Observation // next replaces base once next is older than paceWindow
-	// behind is the first observation with a lag, at or after base. Gain is measured from this observation, because the jump from no lag to
-	// some lag doesn't show whether the lag is shrinking.
+	// behind is the first observation with a lag, at or after base. The speed at which the lag shrinks is measured from this observation.
+	// Measuring from an observation without a lag would always make the lag seem to grow.
 	behind Observation
-	moved  Observation // the first observation that has both a lag and the current position
+	// moved is the observation at which the position last advanced, or at which the lag began if that was later. A stall is measured from
+	// this observation.
+	moved Observation
 }
 
 // ObserveIdle stores the end of a period in which the partition had no lag. The partition may not have been measured during that period.

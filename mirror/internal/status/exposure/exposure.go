@@ -33,8 +33,10 @@ type Meter struct {
 	rate      float64
 	rateBytes int64
 	rateAt    time.Time
-	caughtUp  Observation // the newest observation without a backlog; valid if baseline is nil
-	baseline  *paceBaseline
+	// caughtUp is the partition's progress when it was last seen without a lag. It is the starting point for measuring the next catch-up,
+	// and is not used while one is being measured (baseline is set).
+	caughtUp Observation
+	baseline *paceBaseline
 }
 
 // ObserveWatermark stores the high watermark that the source returned for a request sent at requestedAt. position is how far the log is
@@ -63,7 +65,8 @@ func (m *Meter) ObserveWatermark(high int64, requestedAt time.Time, position int
 	}
 }
 
-// dropOneSample drops the sample whose neighbours are closest in time. Dropping a sample can only make the loss look larger, never smaller.
+// dropOneSample saves memory by dropping one stored high watermark: the one whose neighbours are closest in time. [Meter.SafeTime] then
+// falls back on the previous watermark, which is older. So the estimate of what a failover would lose can only grow, never shrink.
 func (m *Meter) dropOneSample() {
 	gap := func(i int) time.Duration { return m.samples[i+1].requestedAt.Sub(m.samples[i-1].requestedAt) }
 	best := 1
@@ -84,8 +87,8 @@ func (m *Meter) newestReached(offset int64) int {
 	return i - 1
 }
 
-// SafeTime returns a time up to which all records that the source had acknowledged lie below offset. It returns the zero time if no such
-// time is known.
+// SafeTime returns the time up to which a copy is complete, if the copy ends at offset. The copy has every record that the source
+// acknowledged before that time. The result is the zero time if no such time is known.
 func (m *Meter) SafeTime(offset int64) time.Time {
 	if i := m.newestReached(offset); i >= 0 {
 		return m.samples[i].requestedAt
@@ -93,8 +96,8 @@ func (m *Meter) SafeTime(offset int64) time.Time {
 	return time.Time{}
 }
 
-// FellBack reports whether the mirror's position was once beyond offset. In that case, the time at which the partition was last caught up
-// is no longer valid.
+// FellBack reports whether a copy that now ends at offset was once longer. If so, the copy has lost records. A stored time at which the
+// copy was last complete would then understate what a failover loses.
 func (m *Meter) FellBack(offset int64) bool { return offset < m.furthest }
 
 // SetWriteError stores the result of a write to the destination. err is nil for a success.

@@ -16,8 +16,9 @@ import (
 const (
 	// maxProducersPerWrite is the approximate limit on the number of producers whose batch headers go into one journal write.
 	maxProducersPerWrite = 1000
-	// headersTimeout is how long batches wait while their headers can't be written to the journal. It is longer than an election of the
-	// journal's leader takes. After this time, mirroring without the headers is safer than not mirroring at all.
+	// headersTimeout is how long mirroring waits while the headers of producers' batches can't be stored on the destination. The headers
+	// are needed to recognise a retry after a failover. The timeout is longer than a leader election takes. After it, mirroring goes on
+	// without the headers, because not copying the records at all would be worse.
 	headersTimeout = 15 * time.Second
 )
 
@@ -35,8 +36,8 @@ func (r *Reporter) Written(k partkey.Key, history string) (all producers.Set) {
 	return all
 }
 
-// sendHeaders writes the headers of idempotent producers' batches to the journal, and then lets the mirror copy the batches. It runs until
-// ctx ends.
+// sendHeaders stores the headers of idempotent producers' batches on the destination, in the zero-loss journal, and then lets the mirror
+// copy the batches. So if the copy has a batch, a retry of that batch can be recognised after a failover. sendHeaders runs until ctx ends.
 func (r *Reporter) sendHeaders(ctx context.Context) {
 	var ahead *journal.AheadWriter
 	for ctxsync.Wait(ctx, r.observedWake) {
@@ -58,7 +59,8 @@ func (r *Reporter) sendHeaders(ctx context.Context) {
 	}
 }
 
-// unsentHeaders returns the batch headers for the next journal write, and the partitions that they belong to.
+// unsentHeaders collects the headers of producers' batches that sendHeaders must store before the batches may be copied. It also returns
+// the partitions that they belong to.
 func (r *Reporter) unsentHeaders() (parts []*engine.Partition, reports []zeroloss.Progress) {
 	r.mu.Lock()
 	due := r.observed

@@ -13,8 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 )
 
-// dispatch adds each partition whose copy has advanced to the queue for its leader on the destination. Each broker's queue has its own
-// goroutine, so that a broker that hangs doesn't delay the others.
+// dispatch queues a progress report for each partition whose copy has advanced. There is one queue for each leader on the destination,
+// because that broker is queried before the report is written. Each queue has its own goroutine, so that a broker that hangs doesn't delay
+// the others.
 func (r *Reporter) dispatch(ctx context.Context, wg *sync.WaitGroup) {
 	r.mu.Lock()
 	moved := r.moved
@@ -39,8 +40,9 @@ func (r *Reporter) dispatch(ctx context.Context, wg *sync.WaitGroup) {
 	}
 }
 
-// progressOf returns a report of how far a partition is copied, for the zero-loss journal. Fronts hold their clients' responses until such
-// a report includes the records. isNew says that the report is valid, and shows more progress than the journal has.
+// progressOf returns a report for the fronts of how far a partition is copied. Fronts hold each response until such a report covers its
+// records. The result isNew says that the report is worth writing: this instance still mirrors the partition, and the copy has advanced
+// since the last report.
 func (r *Reporter) progressOf(p *engine.Partition) (m zeroloss.Progress, reach engine.SafeProgress, isNew bool) {
 	reach, ok := p.SafeProgress()
 	k := p.Key()
@@ -56,8 +58,7 @@ func (r *Reporter) progressOf(p *engine.Partition) (m zeroloss.Progress, reach e
 	// An instance that takes a partition over writes a random token to the journal. Reports with another token are ignored, because they
 	// come from an instance that no longer mirrors the partition.
 	counts := ok && was.Token == m.Token
-	// More records are copied, more transactions are complete, or the copy has reached an end offset that was read from the source more
-	// recently.
+	// Since the last report, more records or transaction markers were copied, or the copy has caught up with the source again.
 	further := m.Safe > was.Safe || m.Stable > was.Stable || m.ComparedAt > was.ComparedAt
 	return m, reach, counts && further
 }
@@ -83,9 +84,9 @@ func (r *Reporter) drainQueue(ctx context.Context, addr string) {
 	}
 }
 
-// writeProgress reports the progress of parts in the journal. It first checks with the destination's broker at addr that each partition's
-// leader epoch is unchanged. Batches that were written under a later epoch are hidden from clients, and must not be reported as copied
-// (Z1). writeProgress returns the partitions that should be retried at once.
+// writeProgress reports to the fronts how far the given partitions are copied. It first checks with the destination's broker at addr that
+// each partition's leader epoch has not changed since the copying began. After a change, the proxy hides the newly written batches from
+// clients, so they must not be reported as copied (Z1). writeProgress returns the partitions that should be retried at once.
 func (r *Reporter) writeProgress(ctx context.Context, addr string, parts partitionSet) (again []*engine.Partition) {
 	var checked []*engine.Partition
 	var reports, confirmed []zeroloss.Progress
@@ -109,7 +110,8 @@ func (r *Reporter) writeProgress(ctx context.Context, addr string, parts partiti
 		if end.Err == nil && end.Offset >= ends[i] {
 			confirmed = append(confirmed, reports[i])
 		} else {
-			r.engine.RefreshDest() // If the leader has changed, the partition recovers, and then reports its progress again.
+			// If the leader has changed, the mirror finds out again where the copy ends, and then reports its progress anew.
+			r.engine.RefreshDest()
 			_, refused := errors.AsType[*kerr.Error](end.Err)
 			noResponse = end.Err != nil && !refused
 		}

@@ -1,10 +1,10 @@
-// Package reporter writes to the zero-loss journal how far the protected partitions of one mirror's engine are copied. The journal is a
-// topic on the destination that fronts read and write too. Fronts hold their clients' responses until the records are reported as copied,
-// so this package avoids every unnecessary wait.
+// Package reporter is how a mirror lets the fronts know how far the zero_loss topics are copied. It writes its reports to the zero-loss
+// journal, a topic on the destination that fronts read and write too. Fronts hold their clients' responses until the records are reported
+// as copied, so this package avoids every unnecessary wait.
 //
-// reporter.go announces takeovers of partitions, and progress.go writes the progress reports. source_ends.go compares partitions with the
-// source when the journal requires it. txn_outcomes.go records how transactions have ended, and producer_headers.go records the headers of
-// the producers' last batches.
+// reporter.go announces that this instance has begun to mirror a partition, and progress.go writes the progress reports. source_ends.go
+// checks whether a copy has caught up with the source. txn_outcomes.go records how transactions have ended, and producer_headers.go records
+// the headers of the producers' last batches.
 package reporter
 
 import (
@@ -27,8 +27,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 )
 
-// Options configures a [Reporter], which reports how far the zero_loss topics are copied. It provides the journal to write to, the clients
-// for the source, and callbacks into the mirror. All fields are required.
+// Options configures a [Reporter], which reports to the fronts how far the zero_loss topics are copied. It provides the writer of the topic
+// that carries these reports, the clients for the source, and callbacks into the mirror. All fields are required.
 type Options struct {
 	Journal *journal.Journal
 	// Protects reports whether fronts may hold a topic's responses. It must not block.
@@ -42,8 +42,8 @@ type Options struct {
 	Logger   *slog.Logger
 }
 
-// Reporter writes to the zero-loss journal, a topic that all fronts read, how far each protected partition that this instance mirrors is
-// copied. Fronts wait for these reports before they release held responses. Reporter implements [engine.Journal].
+// Reporter reports how far this instance has copied each partition that zero_loss protects. It writes the reports to the zero-loss journal,
+// a topic that all fronts read. Fronts wait for these reports before they send held responses. Reporter implements [engine.Journal].
 type Reporter struct {
 	o         Options
 	engine    *engine.Engine
@@ -94,8 +94,8 @@ func (r *Reporter) Excepts(k partkey.Key) (excepted bool) {
 	return excepted
 }
 
-// requestTimeout limits operations that are retried anyway. It is short, because operators' commands for a partition wait while the
-// instance announces in the journal that it mirrors the partition.
+// requestTimeout limits operations that are retried anyway. One of them is [Reporter.Claim], during which operators' commands for the
+// partition have to wait. So the timeout is short.
 const requestTimeout = 2 * time.Second
 
 var errOvertaken = errors.New("another instance has claimed the partition in the journal")
@@ -107,7 +107,8 @@ func (r *Reporter) Claim(ctx context.Context, k partkey.Key, history string) (to
 	token = 1 + rand.Uint64N(1<<53)
 	takeover := &zeroloss.Takeover{Topic: k.Topic, Partition: k.Partition, Token: token, History: history}
 	if err := r.o.Journal.Append(ctx, zeroloss.Entry{Takeover: takeover}); err != nil {
-		// The error's type is dropped, because a missing ACL for the journal must not put the partition into the state FAILED.
+		// Return only the error's text. The mirror would treat a Kafka authorisation error as permanent, and a missing ACL for the
+		// zero-loss journal must not make the partition FAILED.
 		return 0, 0, errors.New(err.Error())
 	}
 	p, _ := r.part(k)
@@ -136,7 +137,7 @@ func (r *Reporter) Moved(p *engine.Partition) {
 	r.wake.Wake()
 }
 
-// Run reports the progress of e's partitions until ctx ends. e must have been created with r as its journal.
+// Run reports to the fronts how far e's partitions are copied, until ctx ends. e must have been created with r as its [engine.Journal].
 func (r *Reporter) Run(ctx context.Context, e *engine.Engine) {
 	r.engine = e
 	ctx = priority.With(ctx, priority.Protected)
@@ -159,14 +160,14 @@ const (
 	// sweepEvery is how often all protected partitions are checked. The check finds changes that come without a notification, such as a new
 	// checkpoint in the ledger or a progress report whose write has failed.
 	sweepEvery = time.Second
-	// sweepPause is the least time between two checks of all partitions, so that one check serves many journal entries. retryPause is the
-	// pause before unfinished work for the journal is tried again.
+	// sweepPause is the least time between two checks of all partitions. Entries in the zero-loss journal trigger such checks, and the
+	// pause lets one check serve a burst of entries. retryPause is the pause before failed or unfinished work is tried again.
 	sweepPause = 10 * time.Millisecond
 	retryPause = 100 * time.Millisecond
 )
 
-// followJournal does the work that the journal's entries require of the mirror, such as comparing copies with the source. While the journal
-// is not being read, followJournal only waits.
+// followJournal reads what fronts request of the mirror through the zero-loss journal topic, and carries it out. For example, it checks
+// whether a copy has caught up with the source. If zero_loss is not in use, nothing reads that topic, and followJournal only waits.
 func (r *Reporter) followJournal(ctx context.Context) {
 	var handled int64
 	var parts []*engine.Partition
@@ -181,8 +182,8 @@ func (r *Reporter) followJournal(ctx context.Context) {
 		r.o.Journal.Read(func(s *zeroloss.State) { protecting = !s.Settings.None() })
 		r.engine.Workers().SetAnyProtected(protecting)
 		if controlChanged != swept {
-			// The list of partitions is reloaded only after a journal entry. A partition becomes protected only through such an entry, for
-			// example when this instance announces that it mirrors the partition.
+			// The list keeps only the partitions that zero_loss protects. A partition can join them only through a new entry in the
+			// zero-loss journal, as when this instance begins to mirror it. So the list is reloaded only after such an entry.
 			parts = r.engine.All()
 			swept = controlChanged
 		}
@@ -196,7 +197,8 @@ func (r *Reporter) followJournal(ctx context.Context) {
 	}
 }
 
-// sweep schedules a progress report for each of the protected partitions. It returns the partitions that must be compared with the source.
+// sweep schedules a progress report for each of the given partitions. It returns those whose copies must be shown anew to have caught up
+// with the source, as after a lift (see [zeroloss.State.ComparisonDue]).
 func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partition) {
 	for _, p := range protected {
 		r.Moved(p)
@@ -209,9 +211,9 @@ func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partit
 	return wanted
 }
 
-// discoverRequested makes the mirror search for new partitions, if a front is waiting for a partition that the ledger lacks. The front's
-// clients would otherwise wait until the next regular search. The parameter after is the journal position up to which the fronts' requests
-// are already handled. The result is the new such position.
+// discoverRequested makes the mirror search the source for new partitions, if a front is waiting for a partition that the ledger lacks. The
+// front's clients would otherwise wait until the next regular search. Fronts name such partitions in the zero-loss journal.
+// discoverRequested handles the entries after the given position, and returns the position to pass next time.
 func (r *Reporter) discoverRequested(after int64) (at int64) {
 	found := false
 	r.o.Journal.Read(func(s *zeroloss.State) {
@@ -220,8 +222,7 @@ func (r *Reporter) discoverRequested(after int64) (at int64) {
 			return
 		}
 		for k, p := range s.Each {
-			// A front has newly requested a comparison for the partition, and no instance has taken the partition over in the journal,
-			// which would set Token.
+			// A front has asked about this partition since the last call, and no instance mirrors it yet (Token is 0).
 			awaitsOwner := p.CompareRequestedAt > after && p.Token == 0
 			found = found || (awaitsOwner && !r.o.Known(k))
 		}

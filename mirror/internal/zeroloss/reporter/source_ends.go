@@ -19,12 +19,12 @@ type sourceEnd struct {
 	until   time.Time
 }
 
-// catchUpWithin is how soon a copy must reach an end offset that was read from the source. A copy that takes longer has not caught up, and
-// its clients must not begin to wait for it.
+// catchUpWithin is how soon a copy must reach an end offset that was read from the source, to count as caught up. Fronts begin to hold a
+// partition's responses only then, so that clients never wait for a copy that is far behind.
 const catchUpWithin = 2 * time.Second
 
-// comparedAt returns a journal position such that the copy has all records that the source had at that position. It returns 0 if the copy
-// has not reached a recently read end offset of the source.
+// comparedAt returns when the copy last caught up with the source, or 0 if it has not reached a recently read end offset. The time is given
+// as a position in the zero-loss journal: the position that had been read just before that end offset was looked up.
 func (r *Reporter) comparedAt(k partkey.Key, reach engine.SafeProgress) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -34,12 +34,12 @@ func (r *Reporter) comparedAt(k partkey.Key, reach engine.SafeProgress) int64 {
 	return 0
 }
 
-// readSourceEnds reads the source's end offsets for the wanted partitions. It skips a partition whose copy is still working towards an end
-// offset that was read earlier. A copy that reaches such an end in time counts as caught up, and fronts may then begin to hold its
-// responses.
+// readSourceEnds reads the source's end offsets for the given partitions. A copy that reaches such an offset within catchUpWithin counts as
+// caught up, and fronts may then begin to hold responses for the partition. A partition is skipped if its copy is still working towards an
+// offset that was read earlier.
 //
-// The result says whether to call again soon. It is true if a usable end offset was read, or if none had to be read and a wanted partition
-// is being copied.
+// The result says whether to call again soon. It is true if a usable end offset was read. If all partitions were skipped, it is true if any
+// of them is being copied.
 func (r *Reporter) readSourceEnds(ctx context.Context, wanted []*engine.Partition) (copying bool) {
 	r.mu.Lock()
 	maps.DeleteFunc(r.sourceEnds, func(_ partkey.Key, p sourceEnd) bool { return time.Now().After(p.until) })

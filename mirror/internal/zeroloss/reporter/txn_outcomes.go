@@ -10,13 +10,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// Transactions is the interface through which a [Reporter] learns whether zero_loss protects transactions, and freezes their recorded
-// outcomes at a failover. Only Seal may block.
+// Transactions is what the mirror needs from the fronts' part of zero_loss.transactions. Fronts record each transaction's outcome in the
+// zero-loss journal, a topic on the destination. Through this interface, the mirror finds out whether they do so now, and makes the
+// outcomes final at a failover. Only Seal may block.
 type Transactions interface {
-	// Decides reports whether fronts may be recording transactions in the journal.
+	// Decides reports whether fronts might be recording the outcomes of transactions now. If so, these outcomes decide which transactions a
+	// failover keeps.
 	Decides() bool
-	// Seal makes the journal ignore later entries about transactions, if it records transactions at all. seq is the failover's switch
-	// sequence number.
+	// Seal makes the recorded outcomes final, so that later entries about transactions are ignored. It does nothing without
+	// zero_loss.transactions. seq is the sequence number of the switch that fails over.
 	Seal(ctx context.Context, seq int64) error
 }
 
@@ -51,8 +53,9 @@ func (r *Reporter) Keeps(k partkey.Key) func(zeroloss.LoggedTxn, int64) bool {
 // destination's log yet. They wait until the zero-loss journal has their outcomes.
 type unreleasedTxns map[partkey.Key][]zeroloss.LoggedTxn
 
-// releaseEnded lets the mirror write ended transactions to the destination's logs, once the zero-loss journal has their outcomes. So a
-// failover can keep each transaction in all of its partitions or in none. releaseEnded runs until ctx ends.
+// releaseEnded lets the mirror write each ended transaction to the destination's log, but only once its outcome is recorded on the
+// destination. A failover keeps or drops transactions according to these recorded outcomes. Without the wait, one partition could show a
+// transaction that a failover drops from another. releaseEnded runs until ctx ends.
 func (r *Reporter) releaseEnded(ctx context.Context) {
 	var left unreleasedTxns
 	for ctx.Err() == nil {
@@ -78,12 +81,12 @@ func (r *Reporter) releaseEnded(ctx context.Context) {
 	}
 }
 
-// recordAndRelease releases the transactions in w whose outcomes are in the journal, and removes them from w. Usually a front has written
-// the outcome already.
+// recordAndRelease lets the mirror write the transactions in w to the destination's log, and removes them from w. Each transaction's
+// outcome must first be in the zero-loss journal. Usually a front has written it already.
 //
-// Otherwise recordAndRelease writes to the journal up to twice. The first write records the missing outcomes. It also makes this instance
-// read the journal to its end, so a transaction that still has no entry can be released. That read may bring in further entries without an
-// outcome, and the second write records those outcomes.
+// Otherwise recordAndRelease writes to the journal up to twice. The first write records the missing outcomes, and makes this instance read
+// the journal to its end. If a transaction has no entry even then, no front has recorded it, and there is no outcome to wait for. The read
+// may also bring in further entries without an outcome, and the second write records those outcomes.
 func (r *Reporter) recordAndRelease(ctx context.Context, w unreleasedTxns) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -100,9 +103,9 @@ func (r *Reporter) recordAndRelease(ctx context.Context, w unreleasedTxns) {
 	}
 }
 
-// releaseDecided releases the transactions in w that need not wait, and removes them from w. It returns the journal entries with the
-// outcomes of the remaining transactions, and whether a write to the journal could release more. fresh says that the journal has been read
-// to its end since the transactions' markers were fetched.
+// releaseDecided lets the mirror write to the destination's log those transactions in w that need not wait for a recorded outcome, and
+// removes them from w. For the others, it returns the entries that the caller must append to the zero-loss journal, and whether appending
+// can help. The caller sets fresh if it has read the journal to its end since the transactions' markers were fetched.
 func (r *Reporter) releaseDecided(w unreleasedTxns, fresh bool) (entries []zeroloss.Entry, useful bool) {
 	free := unreleasedTxns{}
 	decides := r.Decides()
@@ -113,9 +116,9 @@ func (r *Reporter) releaseDecided(w unreleasedTxns, fresh bool) (entries []zerol
 			w[k] = nil
 			for _, txn := range txns {
 				ok, step := index.Release(k, txn, fresh)
-				// ok means that the journal has the outcome, or is known to have no entry for the transaction. While fronts don't record
-				// transactions, there is no outcome to wait for. But once a failover has sealed the journal against new outcomes, only the
-				// outcomes that it already has may be used.
+				// The transaction may be written to the log in two cases. Either its outcome is recorded or no front has recorded the
+				// transaction at all (ok), or fronts record no transactions now. The second case doesn't apply once a failover has made the
+				// recorded outcomes final (Sealed).
 				if ok || (!decides && s.Sealed == 0) {
 					free[k] = append(free[k], txn)
 					continue
@@ -138,16 +141,17 @@ func (r *Reporter) releaseDecided(w unreleasedTxns, fresh bool) (entries []zerol
 	return entries, useful
 }
 
-// pendingWait is how long the copying of the groups' offsets waits for the outcomes of transactions. A commit takes much less time, unless
-// its front has died.
+// pendingWait limits how long the mirror waits before it copies a group's offsets, if a transaction that commits them has no recorded
+// outcome yet. The outcome normally arrives much sooner, unless the front that forwarded the EndTxn has died.
 const pendingWait = 500 * time.Millisecond
 
-// PendingGroups returns the groups whose offsets may come from a transaction that a failover would leave out. It considers only the groups
-// in read, whose offsets the caller must already have read from the source.
+// PendingGroups returns those of the given groups whose offsets must not be copied now. Their offsets may come from a transaction without a
+// recorded outcome, whose records a failover would drop. The caller must already have read the groups' offsets from the source.
 func (r *Reporter) PendingGroups(ctx context.Context, read []string) (pending map[string]bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	// An empty write finds the journal's end. The EndTxn of every such transaction was announced before this position.
+	// Find the end of the zero-loss journal, by writing an empty record to it. Fronts record each EndTxn there before they forward it. So
+	// every transaction whose offsets the caller has read has an entry before this position.
 	at, err := r.o.Journal.Write(ctx)
 	if err == nil {
 		err = r.o.Journal.Await(ctx, func(s *zeroloss.State) bool { return s.At >= at })
@@ -173,8 +177,8 @@ func (r *Reporter) PendingGroups(ctx context.Context, read []string) (pending ma
 	return pending, nil
 }
 
-// Committed returns the offsets that transactions have committed, and that a failover must give the groups. It returns none unless
-// transactions were protected when the journal was sealed.
+// Committed returns the consumer offsets that fronts have recorded for committed transactions. A failover must raise the groups to these
+// offsets. The result is empty unless zero_loss was protecting transactions when the failover began.
 func (r *Reporter) Committed() (offsets []zeroloss.GroupOffset) {
 	r.o.Journal.Read(func(s *zeroloss.State) {
 		for _, list := range s.Groups {

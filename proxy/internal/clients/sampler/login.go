@@ -25,7 +25,9 @@ type saslState struct {
 	// library is the client's library, as far as it was known before the login. The Java client sends its name only after the login.
 	library string
 	nonce   string // the client's SCRAM nonce
-	// anomaly says what is unusual about a SCRAM login: needs.Delegated, needs.Fragile or needs.WrongNonce. It is 0 for a normal login.
+	// anomaly says what is unusual about a SCRAM login, and is 0 for a normal login. The client may use a delegation token, send a wrong
+	// nonce, or have a library that fails if a login is broken off. The values are [needs.Delegated], [needs.WrongNonce] and
+	// [needs.Fragile].
 	anomaly int64
 	token   []byte // token is the client's SASL message. It is a secret, and is kept only until the broker has responded.
 }
@@ -117,7 +119,8 @@ func (s *saslState) wrongNonce(rest string, prefixed bool) bool {
 		// The nonce lacks the client's part or the broker's part.
 		return true
 	}
-	// The nonce is wrong if it begins with the client's part twice. A short client's part could repeat by chance, so it is not checked.
+	// The nonce is wrong if it begins with the client's first nonce twice. This test is skipped if the first nonce is short, because the
+	// broker's random characters could then repeat it by chance.
 	return len(s.nonce) >= 8 && strings.HasPrefix(rest, s.nonce)
 }
 
@@ -178,7 +181,8 @@ func (e *Sampler) observeLoginResponse(key, version int16, body []byte) {
 // only for responses without an error code. The size matters because OAUTHBEARER refuses a login with a text instead of an error code.
 func (e *Sampler) ObserveTokenResponse(size int) {
 	s := &e.sasl
-	// Responses are counted separately, because a client could send its second message before the broker has responded to the first.
+	// Count the responses instead of relying on the number of the client's messages. A client could send its second message before the
+	// broker has responded to the first.
 	s.responses++
 	switch {
 	case s.done:

@@ -82,8 +82,8 @@ func (e *Sampler) readRequest(hdr protocol.RequestHeader, body []byte) {
 			e.addNamedNeed(needs.Reads, e.topicName("", t.TopicID))
 		}
 	case kmsg.InitProducerID:
-		// A producer that only bumps its epoch repeats its transaction timeout, so the timeout is valid then too. A producer without
-		// transactions sends an arbitrary timeout, which is ignored.
+		// A transactional producer sends its real transaction timeout in every InitProducerId request, even if it only bumps its epoch. A
+		// producer without transactions sends an arbitrary timeout, which is ignored.
 		if len(transaction) > 0 {
 			e.addAmountNeed(needs.TransactionTimeout, int64(decoded[kmsg.InitProducerIDRequest](hdr, body).TransactionTimeoutMillis))
 		}

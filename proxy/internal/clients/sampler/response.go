@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// refusedKinds returns the kinds of needs (things that a client relies on) that an error code refuses permanently. It returns nil for any
-// other error, because such an error shows that the broker permits the request.
+// refusedKinds says what a broker denies to a client when it returns the given error code. The result lists kinds of things that clients
+// rely on, such as writing to a topic. It is nil if the error is not a permanent refusal, and the request then counts as permitted.
 func refusedKinds(code int16) []needs.Kind {
 	switch code {
 	case kerr.TopicAuthorizationFailed.Code:
@@ -83,12 +83,14 @@ func (e *Sampler) collectErrorCodes(v reflect.Value, name string, into *errorCod
 	}
 }
 
-// ObserveBrokerResponse reads the broker's response to a sampled request, and reports the request's accepted needs (things that the client
-// relies on) to the listener. It may be called only if [Sampler.AwaitsResponse] is true. body is nil if the response is too large to be a
-// refusal.
+// ObserveBrokerResponse reads the broker's response to a request for which [Sampler.AwaitsResponse] is true. It calls [Listener.OnNeed] for
+// each thing that the request relies on and that the broker has accepted. The caller may pass a nil body for a large response. Refusals are
+// small, so such a response is assumed to have no errors.
 func (e *Sampler) ObserveBrokerResponse(key, version int16, corr int32, body []byte) {
 	i := e.findPending(key, corr)
-	if e.pending[i].refused { // the front has sent two requests to the broker for one request of the client
+	if e.pending[i].refused {
+		// The front has sent the broker two requests for this one client request. The first response was a refusal, so the second is
+		// ignored.
 		return
 	}
 	q := e.popPending(i)
@@ -99,8 +101,9 @@ func (e *Sampler) ObserveBrokerResponse(key, version int16, corr int32, body []b
 	if key == protocol.KeyApiVersions {
 		return
 	}
-	// In the middle of a login, a broker responds once to any request, with an error. Some responses have no field for that error, so this
-	// response doesn't prove that the client is logged in.
+	// If a login is unfinished, the broker rejects the next ordinary request with an error. But some APIs have no field for that error, so
+	// the rejection can look like a success. The first response to an ordinary request therefore doesn't prove that the client is logged
+	// in.
 	if e.sasl.countResponse(e.Login) && !e.loggedIn {
 		return
 	}
@@ -123,9 +126,11 @@ func (e *Sampler) ObserveBrokerResponse(key, version int16, corr int32, body []b
 	}
 }
 
-// ObserveClientResponse reads a response as the client gets it, and reports the refused needs (things that the client relies on) to the
-// listener. A broker's refusal is reported only now, because the front may have caused the refusal itself and hidden it from the client.
-// For example, the front tests the right to write with an empty Produce.
+// ObserveClientResponse reads a response in the form in which the client gets it. If the response still contains a refusal from the broker,
+// ObserveClientResponse reports the refusal to [Listener.OnNeed].
+//
+// Refusals are not reported straight from the broker's response, because the front may provoke a refusal itself and hide it from the
+// client. For example, the front tests the right to write with an empty Produce.
 func (e *Sampler) ObserveClientResponse(key, version int16, corr int32, body ...[]byte) {
 	if e.findPending(key, corr) != 0 || !e.pending[0].refused {
 		return
@@ -141,12 +146,13 @@ func (e *Sampler) ObserveClientResponse(key, version int16, corr int32, body ...
 			unwritten[n.Name] = true
 		}
 	}
-	// Forget the refused topics, so that the next write to them is sampled. That write may succeed, and may be the last one for hours.
+	// The sampler skips writes to the topics in e.written. Remove the refused topics from that map, so that the client's next write to them
+	// is examined. That write may succeed, and the client may not write again for hours.
 	maps.DeleteFunc(e.written, func(_ ledger.TopicHash, topic string) bool { return unwritten[topic] })
 }
 
-// popPending removes and returns the pending request at index i. It also drops all older pending requests, because the front has responded
-// to them itself.
+// popPending removes and returns the pending request at index i. It also drops all older pending requests. Responses arrive in order, so
+// the broker will never respond to those requests: the front has responded to them itself.
 func (e *Sampler) popPending(i int) pendingRequest {
 	q := e.pending[i]
 	e.pending = e.pending[i+1:]
@@ -198,8 +204,11 @@ func (e *Sampler) versionNeed(r Request) needs.Need {
 	return n
 }
 
-// ObserveClose is called when the broker has closed the connection instead of responding to a request. A broker closes the connection to
-// refuse a client without a login, a SASL token sent outside SaslAuthenticate, or an unsupported API version.
+// ObserveClose is called when the broker has closed the connection instead of responding to a request. A broker refuses a client in this
+// way in three cases:
+//   - The client has not logged in.
+//   - The broker rejects a SASL token that was sent outside SaslAuthenticate.
+//   - The broker doesn't support the request's API version.
 func (e *Sampler) ObserveClose(key int16, corr int32) {
 	i := e.findPending(key, corr)
 	switch {

@@ -25,7 +25,7 @@ const (
 	MaxSampleBytes = 32 << 10
 
 	period       = time.Minute
-	perPeriod    = 16 // most requests of one API that are sampled in a period
+	perPeriod    = 16 // limit on sampled requests, for each API and period
 	maxPending   = 32
 	largeRequest = 64 << 10
 )
@@ -51,8 +51,8 @@ type Sampler struct {
 	Listener Listener
 	Login    needs.Login
 	Library  string
-	// SASLOverridesSubject says that the subject of the client's TLS certificate is dropped from Login if the client begins SASL. The
-	// subject no longer matters then, because no broker sees it.
+	// SASLOverridesSubject makes the sampler remove the subject of the client's TLS certificate from Login if the client begins SASL. The
+	// proxy sets this field if it doesn't pass subjects on to the brokers. Only the SASL login then identifies the client.
 	SASLOverridesSubject bool
 
 	sasl            saslState
@@ -128,8 +128,8 @@ func (e *Sampler) WantsFrame(key int16, size int, now time.Time) bool {
 	return taken < perPeriod
 }
 
-// BeginRequest must be called for every request. frame is nil unless [Sampler.WantsFrame] has returned true, and may end after
-// [MaxSampleBytes].
+// BeginRequest must be called for every request. If [Sampler.WantsFrame] has returned true, frame holds the request's bytes, and otherwise
+// it is nil. The caller may cut frame off after [MaxSampleBytes].
 func (e *Sampler) BeginRequest(r Request, frame []byte) {
 	e.current = r
 	if r.Size > e.largest {
@@ -149,7 +149,7 @@ func (e *Sampler) BeginRequest(r Request, frame []byte) {
 // was called.
 func (e *Sampler) ExpectNoResponse() { e.current.NoResponse = true }
 
-// ObserveWrite must be called for each topic of a Produce request. The sampler doesn't need the records.
+// ObserveWrite remembers that the client relies on writing to a topic. It must be called for each topic of a Produce request.
 func (e *Sampler) ObserveWrite(topic []byte, hash ledger.TopicHash) {
 	if _, known := e.written[hash]; known || e.current.Key != protocol.KeyProduce || len(e.written) >= needs.MaxRows {
 		return
@@ -179,8 +179,9 @@ func (e *Sampler) topicName(name string, id [16]byte) string {
 	return name
 }
 
-// addNeeds attaches needs (things that the client relies on) to the current request. They are reported to the listener when the response
-// arrives. If the request gets no response, they are reported at once, provided that the client is logged in.
+// addNeeds remembers things that the current request relies on, such as the right to read a topic. They are reported to [Listener.OnNeed]
+// when the response arrives. A Produce with acks=0 has no response, so they are then reported at once, provided that the client is logged
+// in.
 func (e *Sampler) addNeeds(some ...needs.Need) {
 	if e.current.NoResponse {
 		for _, n := range some {
