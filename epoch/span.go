@@ -31,11 +31,14 @@ type Span struct {
 	// PEnd is the broker's offset at which the span's visible batches end, or -1 if that is unknown. It is set when the next span is opened
 	// (M7).
 	PEnd int64 `json:"pend"`
-	// Unmarked says that no hidden batch precedes this range of clients' writes. Earlier releases of Lockstep appended such a batch at each
-	// failover, and expect to find it. Unmarked is set only in the cases that these releases would misread:
+	// Unmarked says that Lockstep appended no hidden batch of its own before this range of clients' writes. Earlier releases of Lockstep
+	// appended such a batch at each failover, and expect to find it. A failover sets Unmarked only in the cases that these releases would
+	// misread:
 	//   - The cleaner may remove the batch before the span, which would look like a loss of records (H4).
 	//   - A single hidden record lies before the span, and would look like the expected batch (M17).
 	//   - The log's first span is empty and has the same PStart as this span, which would look invalid.
+	//
+	// A detach sets Unmarked too ([Log.Level]).
 	Unmarked bool `json:"unmarked,omitempty" since:"6"`
 }
 

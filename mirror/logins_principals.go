@@ -41,7 +41,7 @@ func (o *ACLOptions) selectRules(all []ledger.ACL, n principals.Translator, topi
 	filter := topics.rules()
 	own := principals.User + o.Quotas.SourceUser
 	leftOut := func(principal string) bool {
-		// The files that map user names between the clusters may not list Lockstep's own user. So its ACLs are left out. Otherwise they
+		// The files that map user names between the clusters must not list Lockstep's own user. So its ACLs are left out. Otherwise they
 		// would be reported as ACLs of an unmapped user, which the operator could not fix.
 		isOwn := n.Renames() && principal == own && own != principals.Anonymous
 		return isOwn || n.Excluded(o.Users, principal)

@@ -61,8 +61,8 @@ type copyStart struct {
 }
 
 // logStartKey is a cache key for work that depends on where a copy's log starts, such as finding its first visible record. It holds the log
-// start offset and two values from the ledger. lineage changes when the copy is replaced, and gen changes when Lockstep truncates the copy
-// or resumes it after a fault. A cached result stays valid while the key is unchanged.
+// start offset and two values from the ledger. lineage changes when the copy's history is replaced. gen changes when Lockstep begins a new
+// mirrored range of the log, for example after a truncation. A cached result stays valid while the key is unchanged.
 type logStartKey struct {
 	start   int64 // as the broker counts offsets
 	lineage string

@@ -90,8 +90,8 @@ func (c *sharedSource) add(s *runningMirror) {
 		},
 		updateBrokers: func(now *engine.Cluster) {
 			if s.engine.SourceMetadata() != nil {
-				// This engine has no topics now, but its list of brokers must stay current. The waves' engines share their fetchers, and a
-				// fetcher may look up a broker's address in this engine.
+				// This engine has no topics now, but its list of brokers must stay current. The waves' engines share their fetchers, and
+				// each engine passes its list on to them. An outdated list would give the fetchers outdated addresses.
 				s.engine.SetSource(now)
 			}
 		},

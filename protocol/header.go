@@ -10,7 +10,7 @@ import (
 var (
 	// ErrUnknownAPI means that the key is not in the API table, so the header's length is unknown.
 	ErrUnknownAPI = errors.New("unknown api key")
-	// ErrUnknownVersion means that the request's version is newer than those that the proxy supports for its [API].
+	// ErrUnknownVersion means that a message's version is outside the range that the proxy supports for its [API].
 	ErrUnknownVersion = errors.New("api version is outside the reviewed range")
 	// ErrHeader means that the header is malformed.
 	ErrHeader = errors.New("bad header")

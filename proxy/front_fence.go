@@ -101,9 +101,9 @@ func (f *Front) beginFence() *routing {
 	return f.routing.Load()
 }
 
-// Drop closes the front's broker connections, and discards the bytes that were still to be sent on them. A switch calls Drop if the brokers
-// have not responded to the clients' last writes, so that [Front.Fence] could not finish. The clients connect again, and their requests
-// wait until [Front.Open] is called.
+// Drop closes the front's broker connections, and discards the bytes that were still to be sent on them. It is called when the front can't
+// wait for [Front.Fence] to finish, for example because the cluster was declared lost. The clients connect again, and their requests wait
+// until [Front.Open] is called.
 func (f *Front) Drop() {
 	f.mu.Lock()
 	f.dropped = true

@@ -68,7 +68,7 @@ func (s *session) expectsEvictedStreams() bool {
 	if s.expectsEvicted() {
 		return true
 	}
-	// A failover evicts the members of all groups. A planned switch evicts only members with group.protocol=streams.
+	// Unlike other members, members with group.protocol=streams get no seats. So a planned switch evicts them too.
 	return s.front != nil && time.Since(s.route.movedAt) < evictedFor
 }
 

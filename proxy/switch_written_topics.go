@@ -77,8 +77,8 @@ func (s *session) trackWrittenTopics(h requestHead) {
 	}
 }
 
-// touchDeleteRecords marks the topics of a buffered DeleteRecords as changed, so that a switch reads their offsets again. Other admin
-// requests simply mark all topics. That would be too costly for DeleteRecords, which Kafka Streams sends all the time.
+// touchDeleteRecords marks the topics of a buffered DeleteRecords as changed, so that a switch reads their offsets again. Requests such as
+// CreateTopics simply mark all topics. That would be too costly for DeleteRecords, which Kafka Streams sends all the time.
 func (s *session) touchDeleteRecords(x *exchange) {
 	q := kmsg.NewPtrDeleteRecordsRequest()
 	s.touch(ledger.Touched{All: protocol.DecodeBody(x.hdr.Version, x.frame[x.hdr.HeaderLen:], q) != nil})

@@ -18,8 +18,8 @@ import (
 
 var _ guard.WaveExchange = (*exchange)(nil)
 
-// homes returns the table that says on which cluster each topic and group is in use. The table exists only while a source's clients are
-// split between the two clusters, because only some of its mirrors or waves have been switched. Otherwise homes returns nil.
+// homes returns the table that says on which cluster each topic and group is in use. The table exists only if the source has several
+// mirrors or waves, and only while their clients are split between the two clusters or are being switched. Otherwise homes returns nil.
 func (s *session) homes() waves.Homes {
 	if r := s.rules(); r != nil {
 		return r.Homes

@@ -135,8 +135,8 @@ func (s *session) writesNoMovingTopic() bool {
 		// none when a Produce passed. So the session may have written to any topic.
 		return false
 	}
-	// The client's writes are in two sets. w.facts has those that the broker has accepted, and w.unconfirmed has those that may still await
-	// their response.
+	// The topics that the client has written are in two sets. w.facts has the topics for which the broker has authorised a write, and those
+	// written with acks=0. w.unconfirmed has the topics of writes that may still await their response.
 	return noMovingTopics(r, w.facts) && noMovingTopics(r, w.unconfirmed)
 }
 

@@ -185,8 +185,8 @@ func (s *session) needsUsage(h requestHead) bool {
 	closed := s.route.side == epoch.SideSource && len(r.Topics)+len(r.Groups) > 0
 	switch {
 	case h.key == protocol.KeyFetch && w.rules != r:
-		// The set of topics that the front refuses (SetRules) has changed since the client's last full Fetch. So the fetch session may
-		// contain a topic that is now refused.
+		// The front's rules about refused topics and groups (SetRules) have changed since the client's last full Fetch. So the fetch
+		// session may contain a topic that is now refused.
 		return true
 	case h.key == protocol.KeyShareFetch:
 		// The front must know all topics of a share session, so it reads each of the session's requests.

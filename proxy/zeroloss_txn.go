@@ -43,7 +43,7 @@ const (
 	// follower lags. A shorter limit would be worse, because kafkajs never repeats an EndTxn after an error.
 	journalLimit = time.Minute
 	// overtakenAfter is how long after its arrival a request may be sent to the broker without another check that its transaction is still
-	// current. Within this time, a client whose connection was reset may repeat the request on a new connection, and begin its next
+	// current. After this time, a client whose connection was reset may have repeated the request on a new connection, and begun its next
 	// transaction. The front may not have noticed the reset.
 	overtakenAfter = 100 * time.Millisecond
 )
@@ -54,7 +54,7 @@ type journalledRequest struct {
 	x           *exchange
 	version     int16
 	body        []byte
-	fromHandler bool // fromHandler is false for the client's own request, and true if the proxy has built or rewritten the request.
+	fromHandler bool // fromHandler is true if a request handler has sent the request, and false if the client's request is forwarded.
 	done        func(response []byte, err error)
 	due         time.Time // until when the request may be sent to the broker
 	arrivedAt   time.Time

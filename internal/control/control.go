@@ -48,9 +48,9 @@ type Options struct {
 	// SourceUnreachable returns when and why a mirror's source stopped responding to this instance. The time is zero while the source
 	// responds.
 	SourceUnreachable func(mirror string) (since time.Time, why string)
-	// SourceEnd returns the last known end offset of a partition on the source. It also reports whether that offset is current, and whether
-	// this instance is responsible for measuring it. If SourceEnd is nil, the offset is taken from the partition's in-memory status, and is
-	// considered current.
+	// SourceEnd returns the last known end offset of a partition on the source, or -1. It also reports whether the source has just
+	// confirmed that offset, and whether this instance is responsible for measuring it. If SourceEnd is nil, the offset is taken from the
+	// partition's in-memory status, and is considered current.
 	SourceEnd func(r *ledger.PartitionState) (end int64, current, here bool)
 	// SharedOffsets returns for each partition the offset up to which the source has the same records as the destination. The offset is -1
 	// if a failback of the partition would be refused.

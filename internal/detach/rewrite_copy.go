@@ -40,8 +40,8 @@ type copier struct {
 	// earlier holds the broker's offsets at which failed tries of the rewrite began to append their duplicates. If retention or compaction
 	// has removed original records since, these duplicates are read instead.
 	earlier []int64
-	// expected is the checksum of the records from before the rewrite's first try, computed before this try begins. If the copying reads
-	// different records, the brokers have removed some meanwhile.
+	// expected is the checksum of the records below first.End, computed before this try begins to copy. If the copying reads different
+	// records, the brokers have removed some meanwhile.
 	expected recordDigest
 }
 

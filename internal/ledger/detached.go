@@ -75,8 +75,8 @@ type Detachment struct {
 // The other half allows for an instance that reads the ledger late.
 const MaxDetachPause = 30 * time.Second
 
-// KeepsOffsets reports whether the topic is detached, or being detached, with same_offsets. Clients then see the same offsets through
-// Lockstep as at the brokers. So the proxy can go on serving the clients that have not moved to the brokers yet.
+// KeepsOffsets reports whether the topic is detached, or being detached, with same_offsets. After such a detach, new records have the same
+// offsets through Lockstep as at the brokers. So the proxy can go on serving the clients that have not moved to the brokers yet.
 func (d Detachment) KeepsOffsets() bool {
 	// Only a detach with same_offsets goes through the step Levelling, and sets SameOffsetsFrom when it is finished.
 	return d.Step == Levelling || (d.Step == Detached && d.SameOffsetsFrom != nil)

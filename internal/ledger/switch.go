@@ -301,8 +301,8 @@ func (w *Writer) PutSwitchAck(ctx context.Context, mirror, instance string, ack 
 	return w.PutNotes(ctx, append(notes, switchAckNote.With(url.PathEscape(instance)).New(mirror, ack))...)
 }
 
-// instanceTombstones returns tombstones for all ledger entries that an instance has written for switches. They include its confirmations of
-// switch states, and its reports of group members, written topics and forwarded records.
+// instanceTombstones returns tombstones for the ledger entries that an instance has written about itself for switches. These are its
+// confirmations of switch states, its reports of group members and written topics, and its queries and reports about forwarded records.
 func (v *View) instanceTombstones(instance string) (es []entry) {
 	es = v.passedTombstones(instance)
 	v.mu.Lock()

@@ -9,8 +9,9 @@ import (
 // Such a sink uses one id for each transaction, and commits the transactions of all subtasks when a Flink checkpoint is complete. It needs
 // special treatment in a switch, because it can't write the records of an aborted transaction again.
 //
-// A producer that is not Flink's may have an id of this format too. So Lockstep uses the format for only two decisions: to exempt a new
-// transaction from the wait before a switch, and to refuse a request with an error that the client doesn't retry.
+// A producer that is not Flink's may have an id of this format too. So when the proxy handles a request, it may rely on the format for only
+// two decisions. One is to exempt a new transaction from the wait before a switch. The other is to refuse the request with an error that
+// the client doesn't retry.
 type FlinkID struct {
 	Prefix  string
 	Subtask uint64

@@ -22,8 +22,8 @@ const (
 	rewriteBit    = 1 << 62
 )
 
-// ClusterTag is a number that is derived from a cluster's id, and is never 0. When one of the cluster's brokers issues a producer id, the
-// proxy puts the tag into the id's high bits before the client gets it. So the producer ids of two clusters don't collide.
+// ClusterTag is a number that is derived from a cluster's id, and is never 0. When one of the cluster's brokers issues an id to a
+// non-transactional producer, the proxy puts the tag into the id's high bits. So such producers' ids from two clusters don't collide.
 type ClusterTag int64
 
 // TagOf derives from a cluster's id the number that the proxy puts into that cluster's producer ids, to tell them from another cluster's

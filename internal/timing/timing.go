@@ -14,8 +14,8 @@ const (
 	// SpoolAfter is how long the mirror keeps a batch in memory while the batch waits behind an open transaction. After that time, the
 	// batch moves to the spool.
 	SpoolAfter = 5 * time.Second
-	// MaxUnspooledTime is the longest time until a record that waits behind an open transaction is safely in the spool. It is SpoolAfter
-	// plus a margin of one second. The verdict assumes that a killed instance has lost the waiting records that are younger than this.
+	// MaxUnspooledTime is how long a record that waits behind an open transaction is assumed to be only in memory, before the spool has it.
+	// It is SpoolAfter plus a margin of one second. The verdict uses this time to estimate what a killed instance has lost.
 	MaxUnspooledTime = SpoolAfter + time.Second
 	// ReportTTL is how long an instance's status report, or a read of the ledger, is considered up to date.
 	ReportTTL = 5 * time.Second

@@ -16,7 +16,7 @@ type Rules struct {
 	// Groups has the groups that clients may no longer use on the source. It maps each group to the mirror with which the group has moved.
 	Groups map[string]string
 	// Homes looks up which cluster any topic or group belongs to, even one that the maps above don't list. It is nil while all mirrors and
-	// waves of the source have their clients on the same cluster.
+	// waves of the source have their clients on the same cluster, and none is being switched.
 	Homes Homes
 }
 

@@ -232,8 +232,8 @@ func (s *State) applyProgress(m Progress) {
 	case p == nil:
 		return // No instance has taken the partition over, or the partition has been dropped.
 	case p.Token != m.Token:
-		// The report comes from an instance that no longer mirrors the partition. Batches that such an instance still writes are hidden
-		// from clients, so they must not count as copied (Z2).
+		// The report comes from an instance that no longer mirrors the partition, or a failover has invalidated its takeover. Such a report
+		// could include batches that are hidden from clients, so it must not count (Z2).
 		return
 	case m.Token == 0:
 		return // No Takeover has the token 0, so the tokens match only because the partition has no valid takeover.

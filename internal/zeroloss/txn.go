@@ -153,7 +153,7 @@ func (s *State) txns(yield func(string, *Txn) bool) {
 // Ready reports whether st, an event of a transaction, would be accepted if it were written to the zero-loss journal now. If not, the front
 // must wait. After a failover, no event is accepted. Otherwise only the event that precedes an EndTxn request (st.Intent) can have to wait,
 // for two things:
-//   - The copy of each of its partitions must have caught up with the source at least once.
+//   - If fronts hold the responses for one of its partitions, that partition's copy must have caught up with the source at least once.
 //   - If another transaction commits an offset for the same group and partition, its outcome must be recorded first. st's transaction may
 //     have begun consuming at that offset (Z13).
 func (s *State) Ready(st *TxnStep) bool {

@@ -89,9 +89,8 @@ func addClusterFlag(cmd *cobra.Command) {
 	}
 }
 
-// chooseDestination chooses the cluster on which the command acts. That is the cluster given with --cluster, or else the cluster that the
-// rule r selects. Commands always act on the configuration's destination, so the result is the configuration for mirroring into the chosen
-// cluster.
+// chooseDestination chooses the cluster that the command treats as the destination. That is the cluster given with --cluster, or else the
+// cluster that the rule r selects. The result is the configuration for mirroring into the chosen cluster.
 func chooseDestination(ctx context.Context, c *config.Config, r defaultCluster) (*config.Config, error) {
 	s := invocationOf(ctx)
 	i := int(sites.Second)

@@ -154,8 +154,8 @@ func (c *Cluster) translateSASL(r *settingsReader, protocol *property) {
 func (c *Cluster) translateOAuth(from *credentialReader, protocol *property) {
 	const own = "sasl.oauthbearer."
 	o := &c.Login.SASL.OAuth
-	// Lockstep doesn't need the values of these two keys. For example, its login tries the credentials both with and without URL encoding.
-	// Looking the keys up keeps them out of the warning about untranslated settings.
+	// These two keys need no translation. For example, Lockstep's login tries the credentials both with and without URL encoding. Looking
+	// the keys up keeps them out of the warning about untranslated settings, unless the method is not oidc.
 	from.find(own+"method", own+"header.urlencode")
 	o.TokenURL = from.text(own+"token.endpoint.url", "oauth.token.endpoint.uri")
 	o.TokenFile = from.file("oauth.access.token.location")

@@ -18,7 +18,7 @@ func (c *Cluster) translateTLS(r *settingsReader) {
 	t := &c.Login.TLS
 	t.Enabled = true
 	// Lockstep doesn't need the values of these keys, because it detects a store's type from its content. Looking the keys up keeps them
-	// out of the warning about untranslated settings.
+	// out of the warning about untranslated settings, unless the type is unsupported.
 	r.find("ssl.truststore.type", "ssl.keystore.type")
 
 	if p := r.find("ssl.ca.location"); p != nil && p.value == "probe" {

@@ -177,8 +177,9 @@ func (all Failovers) update(r *ledger.PartitionState, pending pendingWrites) {
 		}
 	}
 	if !described && open.Kind == epoch.Native && open.Bump > 0 {
-		// Every failover raises Bump, the number that the proxy adds to leader epochs. So a Bump of 0 means that the partition was never
-		// mirrored. Clients then see the broker's own offsets, and there is nothing to back up.
+		// Every failover raises Bump, the number that the proxy adds to leader epochs. So a Bump of 0 means that no failover began this
+		// range of the log, as in a partition that was never mirrored. Clients then see the broker's own offsets, and there is nothing to
+		// back up.
 		store(Failover{
 			Format:    failoverFormat,
 			Topic:     r.Topic,

@@ -34,9 +34,9 @@ type lossCheck struct {
 }
 
 // MarkLost finds the partitions that had a state in an earlier ledger and have none in this ledger. It writes a ledger entry for each,
-// which says that the state is lost, and returns their topics. The search runs once for each new ledger. It is repeated only if entries
-// were deleted from the ledger, or if remembered is not empty. remembered holds the entries of the earlier ledger, if this process has read
-// that ledger.
+// which says that the state is lost, and returns their topics. The search runs once for each new ledger. It is repeated if entries were
+// deleted from the ledger, if the search's stored result is unreadable, or if remembered is not empty. remembered holds the entries of the
+// earlier ledger, if this process has read that ledger.
 //
 // safe is a callback. MarkLost calls it as soon as the proxy may serve clients from s.View, the instance's copy of the ledger. If MarkLost
 // fails before then, safe is not called.

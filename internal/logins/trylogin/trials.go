@@ -123,8 +123,8 @@ func (ts *Scheduler) Repeat(t Trial, token []byte) {
 	}
 }
 
-// Withhold stores "deliberately not tested" as the result for a client's login. It is used if the test would expose the client's secret,
-// because the connection to the other cluster is less secure than the client's current connection.
+// Withhold stores "deliberately not tested" as the result for a client's login. It is used if the client's secret would be less well
+// protected on the connection to the other cluster than it is now.
 func (ts *Scheduler) Withhold(t Trial) {
 	if ts.tryBegin(t.Key) {
 		ts.storeResult(t.Key, t.Client, needs.Withheld)

@@ -165,9 +165,9 @@ func compareLogins(a, b needs.Login) int {
 }
 
 // guessAttempts returns the ways to log in that are tested at a cluster for a user whose clients the fronts have not seen. Each way
-// combines a SASL mechanism with one listener's settings for connecting to the brokers, such as port and TLS. If some listeners' settings
-// are less secure than others', they are left out. The user's clients might never use those listeners, so the test must not expose the
-// user's secret through them.
+// combines a SASL mechanism with one listener's settings for connecting to the brokers, such as port and TLS. Settings that swap logins are
+// preferred to those that don't. Among the remaining settings, the less secure ones are left out. The user's clients might never use those
+// listeners, so the test must not expose the user's secret through them.
 func (p *Checker) guessAttempts(side epoch.Side) (attempts []attempt) {
 	var routes []*route
 	for _, both := range p.routes {

@@ -59,8 +59,8 @@ func LibraryOf(software string, request protocol.RequestHeader, streams bool) Li
 }
 
 // dropsCommits reports whether the front tells clients of this library that a commit has succeeded, when the coordinator has refused it
-// because of a failover. The error would terminate many applications. Only Kafka Streams, which would lose data through a false success,
-// and untested libraries get the error.
+// because of a failover. The error would terminate many applications. Kafka Streams still gets the error, because it would lose data
+// through a false success. So do the libraries that the front doesn't recognise.
 func (l Library) dropsCommits() bool { return l != Other && l != Streams }
 
 // getsRebalance reports whether the front fakes a rebalance for consumers with this client library, after a failover has evicted them from

@@ -91,12 +91,12 @@ func newVisibleHistory(r *ledger.PartitionState, failovers []*restore.Failover) 
 	return b
 }
 
-// jumpedAfter reports whether the latest failback has restarted the log at the source's log start offset, with no other truncation since
-// the log's range number gen began. The ledger numbers the ranges of a log consecutively.
+// jumpedAfter reports whether the mirror has restarted the log at the source's log start offset, with no other truncation since the log's
+// range number gen began. The ledger numbers the ranges of a log consecutively.
 //
-// A failback restarts the log in this way if the source has deleted all records that the two clusters shared. The restart erases the
-// ledger's list of earlier truncations (Past). If jumpedAfter returns true, the ledger's entry for the latest truncation (Cut) still shows
-// which records that failback had left visible.
+// The mirror restarts the log in this way after a failback if the source has deleted all records that the two clusters shared. The restart
+// erases the ledger's list of earlier truncations (Past). If jumpedAfter returns true, the ledger's entry for the latest failback (Cut)
+// still shows which records that failback had left visible.
 func (b *visibleHistory) jumpedAfter(gen int16) bool {
 	r := b.state
 	truncatedWithoutLineages := len(r.Past) == 0 && r.Cut != nil
@@ -163,10 +163,10 @@ func (b *visibleHistory) adoptedKept() int64 {
 	case len(r.Past) > 0 && !b.emptied && !b.beganAsCopy:
 		return r.Past[0].Below
 	case b.jumpedAfter(1) && !b.hasFailover && b.endsWithAdopted(r.Cut):
-		// The first failback has restarted the log at the source's log start offset. That restart has erased r.Past, the list of
-		// truncations. But r.Cut, the latest truncation, must be that of the first failback: the partition has no known failover on this
-		// cluster, and r.Cut covers only batches from before Lockstep managed the topic. So that failback left everything below r.Cut.From
-		// visible.
+		// Right after the first failback, the mirror has restarted the log at the source's log start offset. That restart has erased
+		// r.Past, the list of truncations. But r.Cut, the truncation of the latest failback, must be that of the first failback: the
+		// partition has no known failover on this cluster, and r.Cut covers only batches from before Lockstep managed the topic. So that
+		// failback left everything below r.Cut.From visible.
 		return r.Cut.From
 	}
 	return 0

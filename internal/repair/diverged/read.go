@@ -143,8 +143,8 @@ func sameSpans(a, b *ledger.PartitionState) bool {
 	y := b.Log.Open()
 	switch {
 	case a.Lineage != b.Lineage || a.Log.LastGen != b.Log.LastGen:
-		// Different batches may be visible now. A new Lineage means that the log was truncated, as by a failback. A new LastGen means that
-		// the mirror has begun a new range of the log.
+		// Different batches may be visible now. A new Lineage means that a failback has truncated the log, or that the log was replaced. A
+		// new LastGen means that the mirror has begun a new range of the log.
 		return false
 	case x == y:
 		return true // Neither entry describes any range of the log, or both point to the same newest range.

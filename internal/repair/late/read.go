@@ -54,8 +54,9 @@ type Range struct {
 	openTxns      []epoch.Txn // the transactions that the failover left out because they were open
 	// leaderEpoch is the source's leader epoch at the time when From and To were set, or -1 if the source reports none.
 	leaderEpoch int32
-	// state is the destination partition's state in the ledger. Records are appended only while that partition stays STOPPED. state is nil
-	// for a topic that is not in the ledger.
+	// state is the destination partition's state in the ledger. If the ledger lacks that partition, state is that of a failed-over
+	// partition of the same topic. Records are appended only while the partition in state stays STOPPED. state is nil for a topic that is
+	// not in the ledger.
 	state *ledger.PartitionState
 	// readProgress reads the ledger note that says how far the records have been appended. progressNote returns a new such note.
 	readProgress func() (latenote.Appended, error)

@@ -382,8 +382,8 @@ func (v *Verdict) correctState(s *SiteFacts, blocked bool) {
 	}
 }
 
-// isPlannedSwitch reports whether c is the command for a planned switch, that is, `lockstep switch` without --source-lost. That flag is the
-// older spelling of --to destination --lost.
+// isPlannedSwitch reports whether c is `lockstep switch` without --source-lost. That flag is the older spelling of --to destination --lost.
+// The newer flag --lost is not checked.
 func isPlannedSwitch(c problem.Command) bool {
 	return c.Ours() && c[1] == "switch" && !slices.Contains(c, "--source-lost")
 }

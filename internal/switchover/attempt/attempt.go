@@ -85,8 +85,8 @@ func (s *switchLeader) begin(ctx context.Context, r request) (*switchover.Report
 	case err != nil:
 		return nil, err
 	case r.Lost && r.To != s.Cluster:
-		// The clients go back to a source that has no ledger, and the destination is lost. So no ledger is left in which to store the
-		// switch.
+		// The clients go back to the source, because the destination is lost. This installation's only ledger is on the destination, so the
+		// switch can't be stored.
 		return s.fronts.OpenWithoutLedger(ctx, r.Move)
 	case !r.Lost:
 		if err := s.warmUp(ctx, r, m); err != nil {

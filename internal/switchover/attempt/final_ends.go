@@ -118,7 +118,7 @@ func (f *endsReader) get(ctx context.Context) (ends.Snapshot, error) {
 		marking.Go(func() { waited, unmarked = awaitMarkers(ctx, f.Client) })
 		if f.preFence != nil {
 			// To save time, query the offsets while still waiting for the markers. A marker is rarely missing, because the fronts have let
-			// no transaction begin since the state ARMED. If one is missing, the log's last stable offset shows that.
+			// hardly any transaction begin since the state ARMED. If a marker is missing, the log's last stable offset shows that.
 			e, err := f.read(ctx)
 			marking.Wait()
 			if err == nil && waited && unmarked == nil {

@@ -45,8 +45,8 @@ func (s *Service) Sites() switchover.Sites {
 		moved := s.lastMove(c, states[c].Claim)
 		broughtByLostSwitch := moved > 0 && states.ClientsPer(c) == c
 		if broughtByLostSwitch && states[c].Settled() && x.Readable {
-			// The clients are on this cluster because of a `switch --lost`, and no switch is under way. Fronts that have not acknowledged
-			// that switch may still serve the lost cluster, so list them in x.Silent.
+			// A `switch --lost` may have moved clients to this cluster at some time. The clients are on this cluster now, and no switch is
+			// under way. Fronts that have not acknowledged that `switch --lost` may still serve the lost cluster, so list them in x.Silent.
 			x.FailedOver = !x.ForcedInUseAt.IsZero() && states[c].Seq-moved < roundTripStates
 			acks := s.Halves[c].View.SwitchAcks(s.Whole)
 			// This instance is left out, because it has read the switch even if its front is shut and has acknowledged nothing.

@@ -87,8 +87,8 @@ func (h homes) needsClaims() bool {
 
 // Birthplace returns which cluster a new topic would belong to. sure is false if the topic's name must first be reserved with Claim.
 //
-// A moved wave without topic patterns never gets a new topic on the destination. Its clients, such as an admin console, write nothing
-// themselves. So a topic that they create is meant for other clients, and belongs with the rest of the mirror.
+// A moved wave without topic patterns never adopts a new topic. Its clients, such as an admin console, write nothing themselves. So a topic
+// that they create is meant for other clients, and belongs with the rest of the mirror.
 func (h homes) Birthplace(name string) (_ waves.Home, sure bool) {
 	sel := h.s.Selection(h.mirror)
 	if sel == nil || !h.isUnassigned(name) {

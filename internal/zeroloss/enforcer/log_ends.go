@@ -105,8 +105,9 @@ func (k *Enforcer) End(n *zeroloss.Need) (end zeroloss.VisibleEnd) {
 				// not give the client an end offset until it has withdrawn that promise.
 				end.Known = false
 			case current:
-				// This front is up to date with the journal. So no other front can have shown consumers a higher end offset, whatever the
-				// other fronts have declared.
+				// This front can read the journal. If the client has requested the end offset, the front has also read the journal to its
+				// end since that request. So the front knows the progress that other fronts may have shown, and doesn't need their
+				// declarations.
 				end.Known = true
 			}
 		}

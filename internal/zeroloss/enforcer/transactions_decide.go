@@ -63,8 +63,10 @@ func (k *Enforcer) HasNewerIntent(st zeroloss.TxnStep) (newer bool) {
 }
 
 // Await implements [zeroloss.TxnRecorder]. It waits until the channel is closed, which signals that a write to the destination's ledger is
-// done, or until the hold is lifted. It then returns true. The exception is a write that completes after a failover has begun, because the
-// failover may have missed it.
+// done, or until the hold is lifted. It then returns true.
+//
+// Await returns false if ctx ends first. It also returns false if the write completes after a failover has begun, because the failover may
+// have missed that write.
 func (k *Enforcer) Await(ctx context.Context, stored <-chan struct{}) bool {
 	for since := time.Now(); !k.checkLifted(ctx, since); {
 		select {
@@ -94,8 +96,8 @@ func (k *Enforcer) checkLifted(ctx context.Context, waitsSince time.Time) bool {
 	return !k.Decides()
 }
 
-// validUTF8 replaces invalid UTF-8 in a client's text, as encoding it in JSON would. The result therefore still compares equal after it was
-// stored and read back.
+// validUTF8 replaces invalid UTF-8 in a client's text, because encoding such text in JSON would change it. The result still compares equal
+// after it was stored and read back.
 func validUTF8(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 
 // resolveOffsetTopics fills in missing topic names from the topic ids. It also replaces invalid UTF-8 in the group ids and the metadata

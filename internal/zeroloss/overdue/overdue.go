@@ -57,9 +57,9 @@ func (o TxnIDHash) With(id []byte) TxnIDHash {
 
 func (o TxnIDHash) matches(other TxnIDHash) bool { return o == other || o == 0 || other == 0 }
 
-// Batch describes one batch that a broker has appended: its sequence number, its offset, and a checksum of its records. If a front holds
-// the acknowledgement for long, the producer may time out and reuse the sequence number for different records. The front remembers the
-// Batch to detect that.
+// Batch describes one batch that a broker has acknowledged: its sequence number, its offset, and a checksum of its records. If a front
+// holds the acknowledgement for long, the producer may time out and reuse the sequence number for different records. The front remembers
+// the Batch to detect that.
 type Batch struct {
 	Stream
 	Owner    TxnIDHash `json:"o,omitempty"`
@@ -75,9 +75,9 @@ type Batch struct {
 	addedAt time.Time // when the batch was first added to this table
 }
 
-// precedes reports whether the batch was sent before a request that arrived at the given time. A batch is added to the table only once its
-// response has been held for the constant After. So a batch that was added within that duration of the request's arrival must have been
-// sent before the request.
+// precedes reports whether the batch was sent before a request that arrived at the given time. A batch is normally added to the table only
+// once its response has been held for the constant After. So a batch that was added no later than that duration after the request's arrival
+// counts as sent before the request.
 func (b Batch) precedes(arrivedAt time.Time) bool {
 	return b.addedAt.Sub(arrivedAt) <= After || b.At < arrivedAt.Unix()
 }
@@ -95,9 +95,9 @@ func (b Batch) sameSequence(o Batch) bool {
 	return sameSequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
 }
 
-// Table is the set of batches on one cluster whose acknowledgements a front has held for a long time. The brokers have appended these
-// batches, but their producers may have timed out, and believe that the writes have failed. A front uses the Table to detect a producer
-// that then reuses a sequence number for different records. It is safe for concurrent use, and no method blocks.
+// Table is the set of batches on one cluster whose acknowledgements a front has held for a long time, or has replaced with an error. The
+// brokers have appended these batches, but their producers may believe that the writes have failed. A front uses the Table to detect a
+// producer that then reuses a sequence number for different records. It is safe for concurrent use, and no method blocks.
 type Table struct {
 	nonEmpty atomic.Bool
 	changed  chan struct{}

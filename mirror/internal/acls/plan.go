@@ -93,8 +93,9 @@ func allowsChanges(r ledger.ACL) bool {
 	return false
 }
 
-// readOnlyParts returns the READ, DESCRIBE and DESCRIBE_CONFIGS parts of an ACL for the operation ALL. For any other ACL it returns nil. An
-// ACL that allows changes to a topic is not copied while the topic is being mirrored. Until then, these parts are granted in its place.
+// readOnlyParts returns the READ, DESCRIBE and DESCRIBE_CONFIGS parts of an ACL for the operation ALL. For any other ACL it returns nil.
+// Unless [Options].AtOnce is set, an ACL that allows changes to a topic is not copied while the topic is being mirrored. Meanwhile, these
+// parts are granted in its place.
 func readOnlyParts(r ledger.ACL) []ledger.ACL {
 	if r.Operation != "ALL" {
 		return nil

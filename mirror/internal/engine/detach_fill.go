@@ -52,7 +52,8 @@ type FillOptions struct {
 	Room    int64
 	RoomFor *topicrules.TopicFilter // may be nil
 	// MayRecopy allows the engine to empty a copy, fill it further, and mirror it again (detach_recopy.go). That is needed when the
-	// source's log gets its first holes. The destination doesn't store holes, so its broker's offsets then fall behind the source's.
+	// source's log gets its first holes, and the fill has left no spare offsets for them. Holes are not copied, so the destination broker's
+	// offsets then fall behind the source's.
 	MayRecopy bool
 }
 

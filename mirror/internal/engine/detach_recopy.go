@@ -39,8 +39,8 @@ const (
 )
 
 // recopyRequest is a request to empty a partition's copy, fill it further, and mirror it again. It also holds the progress of that work.
-// With same_offsets, this is needed when the source's log gets its first holes. Holes are not copied, so the destination broker's offsets
-// would fall behind the source's.
+// With same_offsets, this is needed when the source's log gets its first holes, and the earlier fill has left no spare offsets for them.
+// Holes are not copied, so the destination broker's offsets would fall behind the source's.
 type recopyRequest struct {
 	// source is the source's leader at the time when it was checked that the source still has all of the copy's records.
 	source     conns.Leader

@@ -6,8 +6,8 @@ import "github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 // against the budget until all its batches are written. Re-encoded batches count too. All engines share one Memory.
 type Memory struct{ pools pipeline.Memories }
 
-// NewMemory returns a budget of limit bytes. Topics that zero_loss protects get a separate budget of the same size. A Fetch response that
-// is larger than the limit is admitted only while nothing else uses its budget.
+// NewMemory returns a budget of limit bytes for each of the three priorities of mirroring. Without zero_loss, only one of these budgets is
+// used. A Fetch response that is larger than the limit is admitted only while nothing else uses its budget.
 func NewMemory(limit int64) *Memory {
 	m := &Memory{}
 	m.pools.SetLimit(limit)

@@ -174,8 +174,8 @@ type copier struct {
 	LogState
 	log    *epoch.Log // the log as it will be after the copy; nil before the first batch
 	logEnd int64      // the end offset of the broker's log
-	// Each attempt puts a generation number of its own into its batches' headers. If the previous attempt wrote no batch, unusedGen is its
-	// number, which this attempt may reuse. Otherwise unusedGen is nil.
+	// Each attempt puts a generation number of its own into its batches' headers. If the destination refused the previous attempt's only
+	// batch, unusedGen is that attempt's number, which this attempt may reuse. Otherwise unusedGen is nil.
 	unusedGen   *int16
 	batchesSent int
 	tail        destlog.Tail

@@ -29,8 +29,8 @@ var SavedNote = ledger.Declare[savedProducerTable]("producers-saved", ledger.Per
 // their retried batches after a failover. It is valid until the partition's log is truncated or replaced.
 type savedProducerTable struct {
 	At time.Time `json:"at"`
-	// Lineage is an id that changes when the partition's log is replaced, and CutAt rises with each truncation. Together they identify the
-	// log for which the table is valid.
+	// Lineage is an id that changes when the partition's log is replaced, or truncated for a failback. CutAt rises with each truncation.
+	// Together they identify the log for which the table is valid.
 	Lineage string `json:"lineage"`
 	CutAt   int64  `json:"cutAt"`
 	producers.SavedTable

@@ -46,8 +46,9 @@ type CopyProgress struct {
 	State  CopyState
 	// FailoverID is the same for all partitions of one failover command, and 0 if the partition has no such command.
 	FailoverID int64
-	// Switched is set if the partition takes part in a switch. Group offsets then wait for the partition even if it is new to the mirror or
-	// is STOPPED. The destination already has such a partition's records, and all of the switch's partitions resume mirroring together.
+	// Switched is set if the partition takes part in a switch. Such a partition is not exempt from the wait just because it is new to the
+	// mirror or is STOPPED. The destination already has the partition's records, and all of the switch's partitions resume mirroring
+	// together.
 	Switched bool
 	// Idle is set if a switch has found the partition fully copied. While the switch made producers wait, the position stored in the ledger
 	// was equal to the source's end.

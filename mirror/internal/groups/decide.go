@@ -10,8 +10,8 @@ import (
 // not. It appears in the log, as a metric label, and in the output of `lockstep describe`.
 type Reason uint8
 
-// These are the sync states of a group's offset. With Synced and BeforeBegin, Lockstep has written the offset to the destination. Each
-// other value says why Lockstep doesn't write it now.
+// These are the sync states of a group's offset. With Synced and BeforeBegin, Lockstep commits the offset on the destination if that is
+// needed. Each other value says why Lockstep doesn't commit the offset now.
 const (
 	Synced          Reason = iota + 1
 	HasMembers             // the group has members on the destination

@@ -18,8 +18,8 @@ import (
 // reports -1 when its share coordinator fails to respond. Neither case is a deletion, so a start offset that is already known is kept.
 //
 // If no start offset is known and the group's share.auto.offset.reset is "latest", Lockstep assumes a start offset. When the partition
-// first appears among the group's offsets, Lockstep takes the partition's current end on the source. That happens before the partition is
-// assigned to members. So the assumed offset is not above the offset of the members' first fetch (M12).
+// first appears among the group's offsets, Lockstep takes the partition's current end on the source. The partition appears there before it
+// is assigned to members. So the assumed offset is not above the offset of the members' first fetch (M12).
 
 // shareState holds the extra state for copying one share group's start offsets. It has the start offsets that Lockstep has assumed because
 // the source had none yet. It also has the destination's start offsets in the broker's own numbering, which differs from the offsets that

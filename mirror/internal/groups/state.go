@@ -51,7 +51,7 @@ type offsetEntry struct {
 	isCopy          bool
 	clientCommitted bool // a client has changed dst, and Lockstep has not taken the offset over again since
 	dstReadFailed   bool // the newest try to read dst has failed
-	// the source's newest commit (e.read) may not be copied yet, because the mirror lacks records that were written before it
+	// the source's newest commit (e.read) may not be copied yet, because the mirror may still lack records that were written before it
 	blocked  bool
 	compared bool // dst has been read
 	// wasSynced is set if dst has been in sync with the source. It is also set if the state was restored from the ledger after a failover,
@@ -139,8 +139,8 @@ func (e *offsetEntry) updateDestination(dst Offset, members bool) {
 	e.dstReadFailed = false
 	switch {
 	case e.part.bounds.FailedOver:
-		// The partition is STOPPED, so isCopy is not used. To find out whether a client has committed, [offsetEntry.facts] compares dst
-		// with its value at the failover.
+		// The partition is STOPPED, so isCopy is not updated here. To find out whether a client has committed, [offsetEntry.facts] compares
+		// dst with its value at the failover.
 	case e.sourceMoved && !members:
 		e.setCopy(true)
 	case moved:

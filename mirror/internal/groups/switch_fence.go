@@ -122,7 +122,7 @@ func (ps partSet) unfinished() bool {
 // afterwards then include those markers. It returns false if it gives up while markers are still missing.
 //
 // Outside a switch, Lockstep just sleeps for markerWait instead, whereas awaitMarkers usually costs one round trip. The switch has already
-// waited for the transactions that go through Lockstep, but clients that connect directly to the brokers may still commit.
+// waited for the commits that go through the fronts, but clients that bypass the fronts may still commit.
 func (s *Sync) awaitMarkers(ctx context.Context) bool {
 	first, complete := s.src.committingTxns(ctx)
 	if !complete {

@@ -263,9 +263,9 @@ func (p *Pipeline) handleWalkStop(stop chunks.WalkEnd) (stale bool) {
 // hides and mirrors again, for example after a lost Produce response. The consumer is then beyond the log's end. Up to maxVisible, it waits
 // for the log to grow instead of getting OFFSET_OUT_OF_RANGE (H12).
 //
-// Callers must not pass an offset in a leader epoch that the ledger doesn't have yet. After an unclean election, consumers go back to the
-// offset that OffsetForLeaderEpoch returns, which is maxVisible for the ledger's newest epoch. Too high a value would make them skip
-// records of the next epoch. mu is held.
+// Only the first value is the source's end. Later values must not reach into a leader epoch that the ledger doesn't have yet. After an
+// unclean election, consumers go back to the offset that OffsetForLeaderEpoch returns, which is maxVisible for the ledger's newest epoch.
+// Too high a value would make them skip records of the next epoch. mu is held.
 func (p *Pipeline) raiseMaxVisible(end int64) {
 	if end > p.maxVisible {
 		p.maxVisible = end

@@ -141,8 +141,8 @@ func (f *fetcher) maybeStartRangeReader(ctx context.Context, truncates bool) {
 	}
 	f.changeLink(func(l *link) {
 		// If many fetchers have several lagging partitions each, more fetchers are about to be started. That is more efficient than
-		// fetching one partition's ranges in parallel, so share stays 0. Parallel ranges would also use up the memory. Responses would then
-		// be slow, and the broker would get fewer connections instead of more.
+		// fetching one partition's ranges in parallel, so share stays 0. Parallel ranges would also use up the memory, and the broker would
+		// then get fewer connections instead of more.
 		if !f.skipped || l.behind+l.readers < widenFrom {
 			share = l.share(time.Now())
 		}

@@ -49,8 +49,8 @@ func (p *Pipeline) setMergeEagerness(eager chunks.Eagerness) {
 	farBehind := len(p.queue) >= longQueue && p.writeTime()*time.Duration(len(p.queue)) >= 4*acrossHolesLag
 	mayRegather := farBehind && !p.regathered
 	if mayRegather && p.mayMergeAcrossHoles() && p.splitByHolesOrTimes() {
-		// Batches are merged across markers and holes only if writes are known to be too slow. These batches were queued before any write
-		// was measured. So they are fetched again, once, and can then be merged.
+		// Batches are merged across markers and holes only if writes are known to be too slow. These batches were queued before that was
+		// known. So they are fetched again, once, and can then be merged.
 		p.regathered = true
 		p.dropQueue()
 	}

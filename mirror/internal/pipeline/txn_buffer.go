@@ -259,10 +259,12 @@ func (p *Pipeline) CheckTxnBuffer(ctx context.Context, c *kconn.Conn, src conns.
 // Leftover describes the fetched records that remain in a partition's transaction buffer, unwritten, when mirroring has halted. A failover
 // appends the committed records among them to the destination's log.
 type Leftover struct {
-	End    int64       // the source offset after the buffer's last batch
-	Open   []epoch.Txn // the transactions that have not ended
-	Whole  bool        // Whole is true if the first record of every open transaction was fetched, so that the list Open is complete.
-	Merges bool        // small batches may be merged
+	End  int64       // the source offset after the buffer's last batch
+	Open []epoch.Txn // the transactions that have not ended
+	// Whole is true if Open lists every open transaction, from its first record on. It is false if a transaction from before the buffer's
+	// start may be open, or if records were released without their marker.
+	Whole  bool
+	Merges bool // small batches may be merged
 }
 
 // Leftover describes the fetched records that are not yet in the destination's log, because they were waiting in the transaction buffer. at

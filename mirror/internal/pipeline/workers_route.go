@@ -22,8 +22,8 @@ type laneKey struct {
 	broker int32
 	level  priority.Level
 	lane   int
-	// transactional marks the fetchers of partitions with transactions. Unlike other fetchers, they use READ_UNCOMMITTED, and pause longer
-	// between such requests.
+	// transactional marks the fetchers of partitions with transactions. Unlike other fetchers, they send READ_UNCOMMITTED requests when
+	// needed, and pause longer between such requests.
 	transactional bool
 	wave          *Workers // the wave to which the fetcher or writer is dedicated, or nil
 }

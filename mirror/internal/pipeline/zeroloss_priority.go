@@ -27,7 +27,8 @@ const (
 // under zero_loss, and whether the partition is being copied again.
 type priorityState struct {
 	hold HoldState
-	// recopies is set when the copy was emptied to be mirrored again from the start. It is cleared when fetching reaches the source's end.
+	// recopies is set when the partition begins to be copied again, as after a failback or when a compacted partition is written a second
+	// time. It is cleared when fetching reaches the source's end.
 	recopies bool
 	level    atomic.Uint32 // the resulting priority, which may be read without mu
 }
@@ -51,15 +52,15 @@ func (p *Pipeline) Held() bool {
 // Priority returns the priority of all work for the partition. It takes no lock.
 func (p *Pipeline) Priority() priority.Level { return priority.Level(p.prio.level.Load()) }
 
-// copiesOld reports whether the pipeline is copying the partition from the start, for the first time or once more. It is false for a
-// partition that had caught up and has merely fallen behind. Under zero_loss, such a lag stays small, because producers wait for the
-// mirror. mu is held.
+// copiesOld reports whether the pipeline is copying old records: for the first time, after a failback, or to write the partition a second
+// time. It is false for a partition that had caught up and has merely fallen behind. Under zero_loss, such a lag is bounded, because
+// producers wait for the mirror. mu is held.
 func (p *Pipeline) copiesOld() bool {
 	if p.rebuilding() {
 		return true // A compacted partition is being rebuilt, which is a backlog like a first copy.
 	}
-	// A copy from the start is over once it has reached the source's end, or is within caughtUpLag offsets of that end. Until then, it must
-	// not share connections with the records that clients wait for under zero_loss, because its backlog would delay them.
+	// A first or a repeated copy is over once it has reached the source's end, or is within caughtUpLag offsets of that end. Until then, it
+	// must not share connections with the records that clients wait for under zero_loss, because its backlog would delay them.
 	neverCaughtUp := p.reachedEndAt.IsZero() || p.prio.recopies
 	return neverCaughtUp && p.stats.SourceEnd-p.fetchOffset() > caughtUpLag
 }

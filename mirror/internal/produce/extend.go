@@ -24,8 +24,8 @@ type Log struct {
 // Extend appends a batch that is ready for the destination, and returns the base offset that the broker has given the batch. end is the
 // expected end offset of the broker's log. The caller must not hold a connection from l.Pool.
 //
-// The batch's header has a generation number, by which Lockstep tells one attempt's batches from another's. After an error, it is not known
-// whether the batch is in the log. So the caller must write no further batch with that number.
+// The batch's header has a generation number, by which Lockstep tells one attempt's batches from another's. After an error, the batch may
+// be missing, or may have landed at the wrong offset. So the caller must write no further batch with that number.
 func (l Log) Extend(ctx context.Context, end int64, raw protocol.Batch) (base int64, err error) {
 	var appendErr error
 	err = l.Pool.With(ctx, l.Leader.Addr, func(c *kconn.Conn) error {

@@ -393,8 +393,10 @@ func (s *Syncer) DeletedOnSource(ctx context.Context, listed kadm.TopicDetail) b
 // lists the source's current topics that the mirror selects.
 //
 // If a switch is making the clients' requests wait and topics.delete_after is set, SyncFailoverDeletions also deletes copies. These are the
-// copies of topics that a client has deleted, or whose delay has passed. The timeout limits the wait for these deletions. The result kept
-// maps each copy that could not be deleted to the reason.
+// copies of topics that a client has deleted, or whose delay has passed. A copy is kept if the source has lost many topics at once, or if
+// an operator has requested the topic's failover.
+//
+// The timeout limits the wait for the deletions. The result kept maps each copy that could not be deleted to the reason.
 func (s *Syncer) SyncFailoverDeletions(
 	ctx context.Context,
 	o *ledger.FailoverOrder,

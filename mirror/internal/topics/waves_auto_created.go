@@ -19,8 +19,8 @@ import (
 // doesn't exist yet. A's brokers auto-create an empty topic with their default configs. Later, a producer creates the real topic on cluster
 // B. The empty topic on A must not influence how the real topic is mirrored.
 
-// isAutoCreated reports whether this cluster's brokers created a topic only because a consumer requested its metadata. Such a topic stays
-// empty while the source has a topic with the same name, because the fronts refuse writes to it.
+// isAutoCreated reports whether this cluster's brokers created a topic only because a consumer requested its metadata. The fronts refuse
+// writes to such a topic while the source has a topic with the same name.
 func (s *Syncer) isAutoCreated(view *ledger.View, topic string) bool {
 	return wavenote.UnwrittenNote.Find(view, topic) != nil && !view.HasTopic(topic) && !view.ClientLocation(s.o.Name).OnThisCluster
 }

@@ -210,7 +210,7 @@ func (w *Buffer) observe(b protocol.Batch, committed bool) {
 	w.epoch = max(w.epoch, b.PartitionLeaderEpoch(), 0)
 }
 
-// closeMarkerless ends the open transactions whose markers will never arrive. That happens if the source is itself served by Lockstep: a
+// closeMarkerless ends the open transactions whose markers will never arrive. That can happen if the source is itself served by Lockstep: a
 // failback can truncate its log between a transaction's records and its marker. closeMarkerless returns false if the buffer can't find out
 // whether such a transaction was committed.
 func (w *Buffer) closeMarkerless(a Response, now time.Time) bool {

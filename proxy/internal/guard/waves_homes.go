@@ -166,7 +166,7 @@ func requestGroup(req kmsg.Request) string { return groupOf(reflect.ValueOf(req)
 // lives, and whether a switch is moving it. The other cluster has at most a copy, and changes to a copy would be lost.
 func (l *homeChecker) checkHome(home waves.Home, kind, name string) *refusal {
 	if !home.Away(l.side) {
-		// The topic or group lives on the client's cluster, and is not being moved away.
+		// The topic or group lives on the client's cluster, and no switch of another mirror or wave is moving it away.
 		return nil
 	}
 	if l.readOnly && !home.Elsewhere(l.side) {

@@ -20,8 +20,8 @@ const (
 	// Finishing is the kind of writes with which a client completes its work, such as OffsetCommit and EndTxn. A switch blocks them a
 	// little later than other writes.
 	Finishing
-	// Reading is the kind of Fetch requests. A Fetch waits during a switch, unless it would delay a commit or a heartbeat that follows it
-	// on the same connection.
+	// Reading is the kind of Fetch requests. A Fetch waits during a switch, unless the next request on the same connection may pass and
+	// would be delayed by the Fetch.
 	Reading
 	// LongPolling requests wait during a switch. The switch doesn't wait for the responses to those already forwarded. Brokers may delay
 	// these responses for a long time, and nothing that the requests change is mirrored.

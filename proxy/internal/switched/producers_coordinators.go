@@ -54,8 +54,7 @@ func (c Coordinators) describe(ctx context.Context, ids ...string) (map[string]*
 }
 
 // TxnIDSnapshot lists which producer had each transactional id of one cluster at a switch. The proxy uses it to recognise the producers
-// that have moved. The snapshot is taken while the front doesn't lead its clients to that cluster, so none of them can initialise an id
-// there in the meantime.
+// that have moved. The snapshot is taken while none of the front's clients can initialise a transactional id on that cluster.
 type TxnIDSnapshot struct {
 	coordinators Coordinators
 	done         atomic.Bool

@@ -32,8 +32,8 @@ func (c *ProducerAdopter) topicOf(name string, id [16]byte) string {
 }
 
 // sequenceShift returns the amount that the proxy subtracts from a producer's sequence numbers in a partition after a switch, so that they
-// begin at 0. known is false if the amount must still be learnt from the producer's first batch. Topics that are not mirrored are no
-// exception, because the producer may have written to them on the other cluster too.
+// begin at 0. known is false if the amount must still be learnt from the producer's first batch. That can apply even to a topic that is not
+// mirrored, because the producer may have written to it on the other cluster too.
 func (c *ProducerAdopter) sequenceShift(
 	notes txnnote.Store,
 	id string,

@@ -151,8 +151,8 @@ func (f *fetch) referBack(done func()) {
 	})
 }
 
-// stuckParts returns the partitions to which the proxy has given a retriable error, if this broker may be only a follower. A retry on a
-// follower would fail again. To translate an offset, the proxy needs ListOffsets and OffsetForLeaderEpoch, and a follower refuses both.
+// stuckParts returns the partitions to which the proxy itself has given a retriable error, if this broker may be only a follower. A retry
+// on a follower would fail again. Some of the proxy's checks need ListOffsets or OffsetForLeaderEpoch, and a follower refuses both.
 func (f *fetch) stuckParts() (stuck map[partkey.Key]*fetchPart) {
 	for _, p := range f.parts {
 		switch {

@@ -122,8 +122,8 @@ func (f *shareFetch) servable(p *sharePart) bool {
 		// The mirror or a detach may be writing batches that are hidden only for now. The group must not skip them (M12).
 		return false
 	}
-	// During a switch, consumers must wait until the log's end is final. If the switch is abandoned, the newest records may still be
-	// removed (W15). If the source is lost, only the failover determines the end (W35).
+	// During a switch, consumers must wait in two cases. The partition's newest records would be removed if the switch were abandoned
+	// (W15). Or the source is lost, and the failover has not yet determined the log's end (W35).
 	return f.h.switches == nil || !f.h.switches.ReadersMustWait(now)
 }
 

@@ -18,7 +18,7 @@ import (
 //
 // This is correct only while the broker still has all records from before the failover. An unclean election can lose some, and new records
 // would then land below PStart (H4, F5). So the proxy checks for lost records. It sends OffsetForLeaderEpoch for the broker's leader epoch
-// at the failover, and the result must be at least PStart.
+// of the last batch before the failover. That epoch must end at or above PStart.
 
 // nativeSpan returns the range of the log that clients are writing since a failover, or nil if the log's newest span is mirrored.
 func nativeSpan(l *epoch.Log) *epoch.Span {
@@ -148,8 +148,8 @@ func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done
 	})
 }
 
-// applyNativeCheck sets c.code from the broker's OffsetForLeaderEpoch result, which says where the leader epoch of the failover ends. If
-// that offset is below the broker's log end at the failover, the broker has lost records.
+// applyNativeCheck sets c.code from the broker's OffsetForLeaderEpoch result. The result says where the leader epoch of the last batch
+// before the failover ends. If that offset is below the broker's log end at the failover, the broker has lost records.
 func (h *Handlers) applyNativeCheck(x Exchange, c *nativeCheck, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, now time.Time) {
 	switch s := nativeSpan(c.log.Log); {
 	case a.ErrorCode != 0:
