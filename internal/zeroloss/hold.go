@@ -98,8 +98,8 @@ type FrontState struct {
 }
 
 // HasReported reports whether the front's current process has written its [FrontStatus] to the zero-loss journal, a topic that all
-// instances read. From then on, the other instances wait for this front's confirmation of the hold before they count a partition as
-// protected.
+// instances read. From then on, the other instances count a partition as protected only after this front has confirmed that it holds
+// that partition's responses back.
 func (f FrontState) HasReported() bool {
 	w := f.Journal.Fronts[f.ID]
 	return w != nil && w.Process == f.Process

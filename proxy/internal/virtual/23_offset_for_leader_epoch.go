@@ -291,8 +291,8 @@ func (f *epochLookups) resolveUnchanged(l *epochLookup, above bool, next func())
 	now := l.log
 	raw := l.raw
 	r.dropStaleBounds(now)
-	// The check for lost records runs whichever epoch is requested, because after any successful result the client treats its position as
-	// valid. If the broker has lost records from before the failover, the client gets an error until Lockstep has repaired the log.
+	// After any successful result, the client treats its position as valid. So check for lost records, regardless of the requested epoch.
+	// If the broker has lost records from before the failover, the client gets an error until Lockstep has repaired the log.
 	r.recheckNative(&l.check, now, func(code int16) {
 		switch {
 		case code != 0:
