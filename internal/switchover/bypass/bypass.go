@@ -83,7 +83,8 @@ type logEnds struct {
 	unread []string // the topics with a partition whose log end could not be read
 }
 
-// offsetRange is the range of offsets that was appended to one partition between two readings of its log end.
+// offsetRange is the range of offsets that was appended to one partition between two readings of its log end. More records in
+// these ranges than the fronts have passed on show that a producer bypasses the fronts.
 type offsetRange struct {
 	partkey.Key
 	from, to int64
