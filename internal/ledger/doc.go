@@ -22,7 +22,8 @@
 //
 //   - Entries: partition_state.go, failover_position.go, checkpoint.go, command.go, command_origin.go, instance.go, mirror_settings.go,
 //     configs_acls.go and note.go. note_subject.go lets code declare general-purpose entries (notes), as switch_ids.go and
-//     failover_notes.go do. scopes_generated.go is generated from all declarations.
+//     failover_notes.go do. scopes_generated.go is generated from all declarations. note_publisher.go keeps an instance's own notes up
+//     to date, and deletes those of instances that have ended.
 //   - Storage: key.go, codec.go, format.go and codec_texts.go. topic_name.go finds the topic, topic.go creates it, and topic_lost.go deals
 //     with its loss.
 //   - Reading: view_fetch.go fetches into view.go, partition_snapshot.go and index.go, and view_changes.go reports changes.

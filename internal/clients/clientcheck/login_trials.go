@@ -16,7 +16,7 @@ const trialLimit = 15 * time.Second
 // TryLogins makes every instance test the logins of a mirror's clients at s's cluster. It returns when every login has a new result, or
 // after a timeout.
 func (s *Service) TryLogins(ctx context.Context, mirror string) error {
-	ctx, cancel := context.WithTimeout(ctx, trialLimit+3*urgentInterval)
+	ctx, cancel := context.WithTimeout(ctx, trialLimit+3*publishInterval)
 	defer cancel()
 	requested := time.Now()
 	trial := neednote.Trial{At: requested.UTC(), Mirror: mirror}
@@ -24,7 +24,7 @@ func (s *Service) TryLogins(ctx context.Context, mirror string) error {
 		return err
 	}
 	for needs.AwaitsTrials(s.Input(mirror), requested) {
-		if !backoff.Sleep(ctx, urgentInterval/4) {
+		if !backoff.Sleep(ctx, publishInterval/4) {
 			break // The check that follows reports the logins that are still untested.
 		}
 	}
@@ -55,7 +55,7 @@ func (s *Service) RenewLoginReports(ctx context.Context, mirror string) error {
 		}
 	}
 	for time.Since(t.At) < renewalLimit && s.Input(mirror).Seen.ProvenBefore(t.At) {
-		if !backoff.Sleep(ctx, urgentInterval/4) {
+		if !backoff.Sleep(ctx, publishInterval/4) {
 			return ctx.Err()
 		}
 	}
@@ -76,7 +76,7 @@ func (s *Service) followTrials(ctx context.Context) {
 	}
 	end := func() {}
 	defer func() { end() }()
-	for last := s.lastTrial(); backoff.Sleep(ctx, urgentInterval); {
+	for last := s.lastTrial(); backoff.Sleep(ctx, publishInterval); {
 		// Ignore an old request, because nobody waits for its results any more. A request can be read late after a network outage or an
 		// import of the ledger.
 		if t := s.lastTrial(); !t.At.Equal(last.At) && time.Since(t.At).Abs() < time.Minute {

@@ -49,10 +49,36 @@ func Note(instance string, s needs.Observations, report *needs.LoginReport, now 
 	}
 }
 
+// pace says how often an instance rewrites its note. An urgent change, such as a new login, is written at once.
+func pace() ledger.Pace {
+	return ledger.Pace{Changed: 10 * time.Second, Unchanged: 5 * time.Minute, BytesPerSecond: 20 << 10}
+}
+
+// Publisher keeps an instance's note up to date, and takes over the notes of instances that have ended.
+type Publisher = ledger.Publisher[noteValue]
+
+// NewPublisher returns the Publisher of an instance's note. What ended processes have observed is added to table.
+func NewPublisher(instance string, v *ledger.View, w *ledger.Writer, table *needs.Table) *Publisher {
+	return ledger.NewPublisher(note, ledger.PublisherOptions[noteValue]{
+		ID:       instance,
+		View:     v,
+		Writer:   w,
+		Pace:     pace(),
+		Lifetime: 3 * pace().Unchanged,
+		Inherit: func(id string, value *noteValue) {
+			// An unreadable note has nothing to inherit.
+			if value != nil {
+				now := time.Now()
+				table.Inherit(instanceNote(v, id, value, now).Seen(now))
+			}
+		},
+	})
+}
+
 // InstanceNote is one instance's report of what its clients rely on, as read from the ledger. It also says whether the process that wrote
 // the report is still running.
 type InstanceNote struct {
-	*ledger.Note
+	ID      string    // the instance's id
 	Running bool      // whether the process that wrote the note is still running
 	Ended   time.Time // roughly when the process ended, if Running is false
 	value   *noteValue
@@ -60,24 +86,24 @@ type InstanceNote struct {
 
 // All returns the ledger notes in which the instances report what their clients rely on. It skips unreadable notes.
 func All(v *ledger.View, now time.Time) (all []InstanceNote) {
-	instances := v.Instances()
 	for _, n := range note.All(v) {
 		// Skip an unreadable note. [Read] then lists the note's instance among those that have not reported.
-		s, _ := note.Shared(v, n.ID)
-		if s == nil {
-			continue
+		if value, _ := note.Shared(v, n.ID); value != nil {
+			all = append(all, instanceNote(v, n.ID, value, now))
 		}
-		t := InstanceNote{Note: n, Ended: s.At, value: s}
-
-		// A note that is older than the instance's last start was written by an earlier process.
-		i := slices.IndexFunc(instances, func(i *ledger.Instance) bool { return i.ID == n.ID })
-		if i >= 0 && !s.At.Before(instances[i].Started) {
-			t.Running = now.Before(instances[i].Lease)
-			t.Ended = instances[i].Lease
-		}
-		all = append(all, t)
 	}
 	return all
+}
+
+// instanceNote finds out whether the process that wrote a note is still running.
+func instanceNote(v *ledger.View, id string, value *noteValue, now time.Time) InstanceNote {
+	t := InstanceNote{ID: id, Ended: value.At, value: value}
+	// A note that is older than the instance's last start was written by an earlier process.
+	if i := v.Instance(id); i != nil && !value.At.Before(i.Started) {
+		t.Running = now.Before(i.Lease)
+		t.Ended = i.Lease
+	}
+	return t
 }
 
 // Seen returns what the instance has reported about its clients, such as their logins and API versions. If the instance is still running,
@@ -134,12 +160,4 @@ func Read(v *ledger.View, self string, now time.Time) needs.Observations {
 		}
 	}
 	return needs.Merge(parts...)
-}
-
-// Has reports whether the ledger has a report on the instance's clients that the instance has written since its last start.
-func Has(v *ledger.View, instance string) bool {
-	s, _ := note.Shared(v, instance) // An unreadable note counts as missing, so that the instance replaces it.
-	return s != nil && !slices.ContainsFunc(v.Instances(), func(i *ledger.Instance) bool {
-		return i.ID == instance && s.At.Before(i.Started)
-	})
 }

@@ -105,42 +105,42 @@ func All(v *ledger.View, now time.Time) Census {
 
 // Publish keeps the list of an instance's clients up to date in the ledger, while any topic is detached. It returns when ctx ends.
 func Publish(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, snapshot func() Census, log *slog.Logger) {
+	// All needs an ended instance's note for IdlePeriod, to know since when Lockstep has been without clients.
+	p := ledger.NewPublisher(note, ledger.PublisherOptions[Census]{
+		ID:       id,
+		View:     v,
+		Writer:   w,
+		Pace:     ledger.Pace{Unchanged: renewInterval},
+		Lifetime: IdlePeriod,
+	})
 	var last Census
 	for backoff.Sleep(ctx, pollInterval) {
-		if !v.Fresh() || !v.AnyDetached() || !v.AnyFilled() {
-			continue
+		needed := v.AnyDetached() && v.AnyFilled()
+		change := ledger.Unchanged
+		if needed {
+			c := snapshot()
+			c.sort()
+			c.Clients = c.Clients[:min(len(c.Clients), MaxListed)]
+			c.At = time.Time{}
+			if !reflect.DeepEqual(c, last) {
+				change = ledger.Changed
+			}
+			last = c
 		}
-		c := snapshot()
-		now := time.Now()
-		c.sort()
-		c.Clients = c.Clients[:min(len(c.Clients), MaxListed)]
-		c.At = last.At
-		if reflect.DeepEqual(c, last) && now.Sub(last.At) < renewInterval {
-			continue
-		}
-		c.At = now
-		if err := put(ctx, v, w, id, c); err != nil {
+		try, cancel := context.WithTimeout(ctx, renewInterval)
+		_, err := p.Publish(try, change, func(now time.Time) *ledger.Note {
+			if !needed {
+				return nil
+			}
+			c := last
+			c.At = now
+			return note.New(id, c)
+		})
+		cancel()
+		if err != nil {
 			log.Debug("this instance's clients are not noted", "err", err)
-			continue
-		}
-		last = c
-	}
-}
-
-// put stores an instance's note in the ledger. It also deletes the notes of instances that ended long ago, because an instance's id may
-// change with every restart.
-func put(ctx context.Context, v *ledger.View, w *ledger.Writer, id string, c Census) error {
-	notes := []*ledger.Note{note.New(id, c)}
-	for _, n := range note.All(v) {
-		// Delete an unreadable note too. All assumes that such a note's instance had clients until now, so the status would never report
-		// that Lockstep can be switched off.
-		if old, _ := note.Value(v, n.ID); n.ID != id && c.At.Sub(old.At) > IdlePeriod {
-			notes = append(notes, n.Tombstone())
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, renewInterval)
-	defer cancel()
-	return w.PutNotes(ctx, notes...)
 }
 
 // Name returns a copy of a client id, shortened so that it can be stored in the ledger.

@@ -2,14 +2,14 @@ package monitor
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
 // Instances may be unable to connect to each other, so they exchange status data through these notes in the ledger.
@@ -34,9 +34,8 @@ const (
 	detailsInterval = 5 * time.Second
 	// detailsBudget limits the bytes per second that an instance writes to the ledger for the status tables.
 	detailsBudget = 2000
-	// reportRetention is how long the ledger keeps the status notes of an instance that is gone. The instances that take over its
-	// partitions need these notes.
-	reportRetention = 10 * time.Minute
+	// noteLifetime is how long the ledger keeps the status notes of an instance that is gone. They stay longer if they are still shown.
+	noteLifetime = 10 * time.Minute
 )
 
 // reportCache holds the decoded status reports of all instances, keyed by the ledger note that contains each report. Each report is decoded
@@ -59,75 +58,126 @@ func (in reportCache) refreshed(v *ledger.View, now time.Time) reportCache {
 }
 
 // publisher writes this instance's status data to the ledger for the other instances: its report, the figures for the tables, the events
-// and the refused clients. It remembers what it last wrote, and when the next writes are due. Only [Monitor.Run] uses it.
+// and the refused clients. Only [Monitor.Run] uses it.
 type publisher struct {
-	m                                 *Monitor
-	report, details, events, refusals time.Time // when the next write of each kind is due
-	fingerprint                       string
-	eventsVersion                     int // the version of the event list that was last written
+	m        *Monitor
+	report   *ledger.Publisher[verdict.Report]
+	details  *ledger.Publisher[tableDetails]
+	refusals *ledger.Publisher[[]waves.Refusal]
+
+	mirrors       []verdict.Mirror // the mirrors of the latest full snapshot
+	fingerprint   string           // the fingerprint of the latest snapshot
+	eventsDue     time.Time        // when the events may be written again
+	eventsVersion int              // the version of the event list that was last written
+}
+
+func newPublisher(m *Monitor) *publisher {
+	o := &publisher{m: m}
+	o.report = statusPublisher(m, reportNote, ledger.Pace{Unchanged: soleReportInterval}, o.ownsPartitions)
+	o.details = statusPublisher(m, detailsNote, ledger.Pace{Unchanged: detailsInterval, BytesPerSecond: detailsBudget}, o.ownsPartitions)
+	o.refusals = statusPublisher(m, refusedNote, ledger.Pace{Unchanged: detailsInterval}, m.hasRecentRefusals)
+	return o
+}
+
+func statusPublisher[T any](m *Monitor, s ledger.Subject[T], pace ledger.Pace, keep func(instance string) bool) *ledger.Publisher[T] {
+	return ledger.NewPublisher(s, ledger.PublisherOptions[T]{
+		ID:       m.o.ID,
+		View:     m.o.View,
+		Writer:   m.o.Writer,
+		Pace:     pace,
+		Lifetime: noteLifetime,
+		Keep:     keep,
+	})
+}
+
+// ownsPartitions reports whether the verdict still takes the figures of some partitions from an instance's notes. That is the case until
+// another instance has taken those partitions over.
+func (o *publisher) ownsPartitions(instance string) bool {
+	for _, m := range o.mirrors {
+		for _, owner := range m.Owners {
+			if owner == instance {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (o *publisher) publish(ctx context.Context, l *snapshot, othersRunning bool) {
-	m, before := o.m, *o
-	var notes []*ledger.Note
-	add := func(n *ledger.Note) (size int) {
-		if _, err := n.Encode(); err != nil || len(n.Value) > ledger.MaxNoteBytes {
-			m.o.Logger.Warn("a note for the other instances is too large, so they show its figures as unknown",
-				"note", n.Subject, "err", err)
-			notes = append(notes, n.Tombstone())
-			return ledger.MaxNoteBytes
-		}
-		notes = append(notes, n)
-		return len(n.Value)
-	}
-	fingerprint := fingerprintOf(l)
-	// A report contains this instance's measurements of its mirrors (samples), and the instance's own troubles (Findings).
-	hasContent := len(l.samples)+len(l.own.Findings) > 0
-	if hasContent && o.reportDue(fingerprint, othersRunning, l.now) {
-		add(reportNote.New(m.o.ID, *l.own))
-		o.fingerprint = fingerprint
-		o.report = l.now.Add(soleReportInterval)
-	}
-	// Details are the figures of each partition. Only other running instances need them, for their status tables. Details are not written
-	// from a partial snapshot, because the partitions that it has skipped would show as "not measured".
-	hasDetailsToShare := len(l.samples) > 0 && othersRunning && !l.partial
-	if hasDetailsToShare && l.now.After(o.details) {
-		size := add(detailsNote.New(m.o.ID, *m.ownDetails(l)))
-		o.details = l.now.Add(max(detailsInterval, time.Duration(size)*time.Second/detailsBudget))
-	}
-	if n := m.refusalsNote(l.now); n != nil && l.now.After(o.refusals) {
-		add(n)
-		o.refusals = l.now.Add(detailsInterval)
-	}
-	if live := liveIDs(l.instances, l.now); len(live) > 0 && live[0] == m.o.ID {
-		// only one instance stores the events and deletes old notes
-		if events, version := m.events(); version != o.eventsVersion && l.now.After(o.events) {
-			add(eventsNote.New(eventsID, events))
-			o.eventsVersion = version
-			o.events = l.now.Add(detailsInterval)
-		}
-		if !l.partial {
-			notes = slices.Concat(notes, staleNoteTombstones(l), m.refusalTombstones(l.now))
-		}
+	if !l.partial {
+		// A partial snapshot may lack the owners of the partitions that it has skipped.
+		o.mirrors = l.Mirrors
 	}
 	ctx, cancel := context.WithTimeout(ctx, timing.ReportTTL/2)
 	defer cancel()
-	if err := m.o.Writer.PutNotes(ctx, notes...); err != nil {
-		m.o.Logger.Debug("this instance's report is not stored", "err", err)
-		o.fingerprint = ""
-		o.eventsVersion = before.eventsVersion
+	err := errors.Join(
+		o.publishReport(ctx, l, othersRunning),
+		o.publishDetails(ctx, l, othersRunning),
+		o.publishRefusals(ctx),
+		o.publishEvents(ctx, l),
+	)
+	if errors.Is(err, ledger.ErrNoteDoesNotFit) {
+		o.m.o.Logger.Warn("a note for the other instances is too large, so they show its figures as unknown", "err", err)
+	} else if err != nil {
+		o.m.o.Logger.Debug("this instance's report is not stored", "err", err)
 	}
 }
 
-// reportDue reports whether this instance has to write its report to the ledger now.
-func (o *publisher) reportDue(fingerprint string, othersRunning bool, now time.Time) bool {
-	if othersRunning {
-		// The other instances need every report for their own verdicts.
-		return true
+// publishReport writes this instance's measurements of its mirrors (samples), and the instance's own troubles (Findings).
+func (o *publisher) publishReport(ctx context.Context, l *snapshot, othersRunning bool) error {
+	// The other instances need every report for their own verdicts. An instance that runs alone writes reports only for the instance that
+	// will replace it, and so only if a mirror's verdict or set of partitions has changed.
+	fingerprint := fingerprintOf(l)
+	change := ledger.Unchanged
+	if othersRunning || fingerprint != o.fingerprint {
+		change = ledger.UrgentChange
 	}
-	// An instance that runs alone writes reports only for the instance that will replace it. It writes a report every soleReportInterval,
-	// and whenever a mirror's verdict or set of partitions has changed (fingerprint).
-	return fingerprint != o.fingerprint || now.After(o.report)
+	o.fingerprint = fingerprint
+	_, err := o.report.Publish(ctx, change, func(time.Time) *ledger.Note {
+		if len(l.samples)+len(l.own.Findings) == 0 {
+			return nil
+		}
+		return reportNote.New(o.m.o.ID, *l.own)
+	})
+	return err
+}
+
+// publishDetails writes the figures of each partition. Only other running instances need them, for their status tables.
+func (o *publisher) publishDetails(ctx context.Context, l *snapshot, othersRunning bool) error {
+	_, err := o.details.Publish(ctx, ledger.Unchanged, func(time.Time) *ledger.Note {
+		if len(l.samples) == 0 || !othersRunning {
+			return nil
+		}
+		if l.partial {
+			// The partitions that the snapshot has skipped would show as "not measured".
+			return nil
+		}
+		return detailsNote.New(o.m.o.ID, *o.m.ownDetails(l))
+	})
+	return err
+}
+
+func (o *publisher) publishRefusals(ctx context.Context) error {
+	_, err := o.refusals.Publish(ctx, ledger.Unchanged, o.m.refusalsNote)
+	return err
+}
+
+// publishEvents writes the list of recent events. All instances share one such note, so only the first running instance writes it.
+func (o *publisher) publishEvents(ctx context.Context, l *snapshot) error {
+	live := liveIDs(l.instances, l.now)
+	if len(live) == 0 || live[0] != o.m.o.ID {
+		return nil
+	}
+	events, version := o.m.events()
+	if version == o.eventsVersion || !l.now.After(o.eventsDue) {
+		return nil
+	}
+	o.eventsDue = l.now.Add(detailsInterval)
+	if err := o.m.o.Writer.PutNotes(ctx, eventsNote.New(eventsID, events)); err != nil {
+		return err
+	}
+	o.eventsVersion = version
+	return nil
 }
 
 // fingerprintOf returns a string that summarises each mirror's verdict and partitions. When the string changes, this instance must write a
@@ -137,17 +187,4 @@ func fingerprintOf(l *snapshot) (s string) {
 		s += fmt.Sprint(m.Name, m.State, l.own.Shares[m.Name].Homes, m.Coverage.Uncopied)
 	}
 	return s
-}
-
-// staleNoteTombstones returns tombstones for the status notes that no instance needs any more. An instance may get a new id at every start,
-// so its old notes would otherwise pile up in the ledger.
-func staleNoteTombstones(l *snapshot) (notes []*ledger.Note) {
-	for _, r := range l.others {
-		if l.now.Sub(r.At) > reportRetention && !slices.ContainsFunc(l.Mirrors, func(m verdict.Mirror) bool {
-			return slices.Contains(slices.Collect(maps.Values(m.Owners)), r.Instance)
-		}) {
-			notes = append(notes, reportNote.Tombstone(r.Instance), detailsNote.Tombstone(r.Instance))
-		}
-	}
-	return notes
 }

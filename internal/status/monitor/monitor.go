@@ -257,7 +257,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 	defer feed.Close()
 	tick := time.NewTicker(sharedInterval)
 	defer tick.Stop()
-	out := publisher{m: m}
+	out := newPublisher(m)
 	var full *snapshot // the last full snapshot, without its measurements
 	for last, changed := (time.Time{}), false; ; {
 		if !ctxsync.Wait(ctx, tick.C) {
@@ -273,7 +273,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 		switch {
 		case full == nil, full.olderThan(steadyPerPartition, steadyMax), changed && full.olderThan(changedPerPartition, changedMax):
 		case full.otherResponds != m.otherResponds():
-		case !slices.Equal(live, liveIDs(full.instances, full.now)), othersRunning && len(full.own.Shares) > 0 && time.Now().After(out.details):
+		case !slices.Equal(live, liveIDs(full.instances, full.now)):
+		case othersRunning && len(full.own.Shares) > 0 && out.details.Due(time.Now()):
 		default:
 			l = m.takePartialSnapshot(changed)
 			if l != nil && !changed && fingerprintOf(l) != fingerprintOf(full) {

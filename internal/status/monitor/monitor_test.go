@@ -90,13 +90,10 @@ func TestEventsOfAPartition(t *testing.T) {
 		"Mirroring began again after a failback by ann@host", "Diverged records were hidden")
 }
 
-func TestOnlyUnneededReportsAreDeleted(t *testing.T) {
-	now := time.Now()
-	l := &snapshot{
-		Result: &verdict.Result{Mirrors: []verdict.Mirror{{Owners: map[int32]string{7: "not replaced"}}}}, now: now,
-		others: []*verdict.Report{{Instance: "recent", At: now.Add(-time.Minute)}, {Instance: "not replaced"}, {Instance: "old"}},
-	}
-	require.Equal(t, []*ledger.Note{reportNote.Tombstone("old"), detailsNote.Tombstone("old")}, staleNoteTombstones(l))
+func TestAReportIsKeptUntilItsPartitionsAreTakenOver(t *testing.T) {
+	o := &publisher{mirrors: []verdict.Mirror{{Owners: map[int32]string{7: "not replaced"}}}}
+	require.True(t, o.ownsPartitions("not replaced"))
+	require.False(t, o.ownsPartitions("old"))
 }
 
 func TestAnEventCountsEachPartitionOnce(t *testing.T) {

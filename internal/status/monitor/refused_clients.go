@@ -46,12 +46,7 @@ func (m *Monitor) refusalsNote(now time.Time) *ledger.Note {
 	return refusedNote.New(m.o.ID, all)
 }
 
-// refusalTombstones returns tombstones for the ledger notes whose refused clients are all too old to be shown.
-func (m *Monitor) refusalTombstones(now time.Time) (notes []*ledger.Note) {
-	for _, n := range refusedNote.All(m.o.View) {
-		if list := storedRefusals(m.o.View, n.ID); len(list) > 0 && len(waves.Latest(now, list)) == 0 {
-			notes = append(notes, n.Tombstone())
-		}
-	}
-	return notes
+// hasRecentRefusals reports whether an instance's ledger note lists a refused client that is still shown.
+func (m *Monitor) hasRecentRefusals(instance string) bool {
+	return len(waves.Latest(time.Now(), storedRefusals(m.o.View, instance))) > 0
 }

@@ -3,6 +3,7 @@ package routing
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -112,16 +113,17 @@ func (s *Service) publishNewUses(ctx context.Context, mirror string) error {
 // instances to read. The loop also removes two things from the ledger: obsolete waves, and the expired entries with which fronts had
 // reserved new topics' names for one cluster.
 type usagePublisher struct {
-	s *Service
+	s    *Service
+	note *wavenote.Publisher
 	// earlier remembers two times: when the fronts began to observe their clients (Since), and when an observation was last dropped
 	// (Missed). Its list of observations stays empty, because those are in the table Options.Uses.
-	earlier     wavenote.Usage
-	publishedAt time.Time
-	claims      map[string]time.Time // when this instance first read each reservation of a topic's name
+	earlier wavenote.Usage
+	claims  map[string]time.Time // when this instance first read each reservation of a topic's name
 }
 
 func (w *usagePublisher) run(ctx context.Context) {
 	s := w.s
+	w.note = wavenote.NewPublisher(s.ID, s.View, s.Writer, w.inherit)
 	// The first pauses are short, because a switch waits for every instance's first ledger note.
 	for pause := switchover.QuickPause; backoff.Sleep(ctx, pause); pause = min(2*pause, publishInterval) {
 		if !s.View.Fresh() || s.View.Instance(s.ID) == nil {
@@ -141,21 +143,34 @@ func (w *usagePublisher) run(ctx context.Context) {
 	}
 }
 
+// publish keeps the ledger note about what this instance's clients use up to date.
 func (w *usagePublisher) publish(ctx context.Context) error {
 	s := w.s
-	now := time.Now()
-	if !s.tracking.Load() || s.o.Uses == nil {
-		return w.discardUses(ctx)
-	}
-	w.earlier.Add(wavenote.Usage{Since: now})
-	taken := w.inherit(now)
-	seen := s.ownUses(now)
-	known := s.published.Load()
-	if len(taken) == 0 && now.Sub(w.publishedAt) < waves.Renewal && !slices.ContainsFunc(seen.Uses, known.lacks) {
+	if s.o.Uses == nil {
+		// This instance can't inherit, so it leaves the notes of ended instances to the others.
 		return nil
 	}
-	seen.Add(w.earlier)
-	if err := s.Writer.PutNotes(ctx, wavenote.Note(s.ID, seen, now)); err != nil {
+	now := time.Now()
+	if !s.tracking.Load() {
+		return w.discardUses(ctx, now)
+	}
+	w.earlier.Add(wavenote.Usage{Since: now})
+	var replaced []*ledger.Note
+	for _, n := range w.obsoleteIncrements(now) {
+		w.inherit(n.Usage(now))
+		replaced = append(replaced, n.Tombstone())
+	}
+	change := ledger.Unchanged
+	if len(replaced) > 0 || slices.ContainsFunc(s.ownUses(now).Uses, s.published.Load().lacks) {
+		change = ledger.Changed
+	}
+	var seen wavenote.Usage
+	written, err := w.note.Publish(ctx, change, func(now time.Time) *ledger.Note {
+		seen = s.ownUses(now)
+		seen.Add(w.earlier)
+		return wavenote.Note(s.ID, seen, now)
+	})
+	if !written {
 		return err
 	}
 	all := publishedUses{}
@@ -163,66 +178,63 @@ func (w *usagePublisher) publish(ctx context.Context) error {
 		u.Last = time.Time{}
 		all[u] = true
 	}
-	w.publishedAt = now
 	s.published.Store(&all)
-	if err := s.Writer.PutNotes(ctx, taken...); err != nil {
-		return err
-	}
-	return s.adoptGroups(ctx)
+	return errors.Join(err, s.Writer.PutNotes(ctx, replaced...), s.adoptGroups(ctx))
 }
 
-// discardUses deletes this instance's observations from the ledger and from memory, after the fronts have stopped tracking what their
-// clients use.
-func (w *usagePublisher) discardUses(ctx context.Context) error {
+// discardUses runs while the fronts don't track what their clients use. It deletes what this process has observed, from the ledger and from
+// memory. The notes of ended processes expire without being inherited.
+func (w *usagePublisher) discardUses(ctx context.Context, now time.Time) error {
 	s := w.s
-	if w.publishedAt.IsZero() {
-		return nil
+	if s.published.Load() != nil {
+		if err := s.Writer.PutNotes(ctx, wavenote.Withdrawal(s.ID)); err != nil {
+			return err
+		}
+		w.earlier = wavenote.Usage{}
+		s.published.Store(nil)
+		s.o.Uses.Clear()
 	}
-	var own []*ledger.Note
-	for _, n := range wavenote.All(s.View) {
-		if n.Instance == s.ID {
-			own = append(own, n.Tombstone())
+	if _, err := w.note.Publish(ctx, ledger.Unchanged, func(time.Time) *ledger.Note { return nil }); err != nil {
+		return err
+	}
+	var leftover []*ledger.Note
+	for _, n := range w.obsoleteIncrements(now) {
+		// An increment stays as long as its full note. This process may have just started, and be about to track and inherit both.
+		if !wavenote.HasNote(s.View, n.Instance) {
+			leftover = append(leftover, n.Tombstone())
 		}
 	}
-	if err := s.Writer.PutNotes(ctx, own...); err != nil {
-		return err
-	}
-	*w = usagePublisher{s: s}
-	s.published.Store(nil)
-	s.o.Uses.Clear()
-	return nil
+	return s.Writer.PutNotes(ctx, leftover...)
 }
 
-// inherit takes over what terminated processes had observed of their clients. It reads the ledger notes of this instance's previous
-// process, and of instances that are gone. It returns tombstones for the notes that this instance's own note replaces.
-func (w *usagePublisher) inherit(now time.Time) (taken []*ledger.Note) {
+// inherit adds the observations of another ledger note to this instance's own.
+func (w *usagePublisher) inherit(seen wavenote.Usage) {
+	if !w.s.tracking.Load() {
+		// The note would later claim that the fronts have been observing all the time.
+		return
+	}
+	for _, u := range seen.Uses {
+		w.s.o.Uses.Note(u.Client, waves.Fact{Kind: u.Kind, Name: u.Name}, u.Last)
+	}
+	seen.Uses = nil
+	w.earlier.Add(seen)
+}
+
+// obsoleteIncrements returns the notes of [wavenote.NewUses] that this instance's full note replaces. These are its own, and those of
+// instances that have ended.
+func (w *usagePublisher) obsoleteIncrements(now time.Time) (obsolete []wavenote.UsageNote) {
 	s := w.s
-	heir := !slices.ContainsFunc(s.View.Instances(), func(i *ledger.Instance) bool {
-		return i.ID < s.ID && now.Before(i.Lease) && wavenote.HasReported(s.View, i)
-	})
-	for _, n := range wavenote.All(s.View) {
+	for _, n := range wavenote.Increments(s.View) {
+		if !s.State(n.ID).Settled() {
+			continue // A switch is under way, and relies on this note.
+		}
 		i := s.View.Instance(n.Instance)
-		own := n.Instance == s.ID
-		switch {
-		case own && !n.Incremental && !w.publishedAt.IsZero():
-			continue
-		case own && !n.Incremental:
-		case own, heir && (i == nil || now.Sub(i.Lease) > waves.Renewal):
-			if n.Incremental && !s.State(n.ID).Settled() {
-				continue // A switch is under way, and relies on this note.
-			}
-			taken = append(taken, n.Tombstone())
-		default:
-			continue
+		ended := i == nil || now.Sub(i.Lease) > waves.Renewal
+		if n.Instance == s.ID || ended {
+			obsolete = append(obsolete, n)
 		}
-		seen := n.Usage(now)
-		for _, u := range seen.Uses {
-			s.o.Uses.Note(u.Client, waves.Fact{Kind: u.Kind, Name: u.Name}, u.Last)
-		}
-		seen.Uses = nil
-		w.earlier.Add(seen)
 	}
-	return taken
+	return obsolete
 }
 
 // adoptGroups handles consumer groups that clients begin to use after they have been switched. For each switched mirror or wave, the ledger

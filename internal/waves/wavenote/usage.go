@@ -114,6 +114,29 @@ func Note(instance string, s Usage, now time.Time) *ledger.Note {
 	return buildNote(usesNote, instance, s, now)
 }
 
+// HasNote reports whether the ledger has an instance's [Note], from any of its processes.
+func HasNote(v ledger.Notes, instance string) bool { return usesNote.Find(v, instance) != nil }
+
+// Withdrawal returns the tombstone of an instance's [Note].
+func Withdrawal(instance string) *ledger.Note { return usesNote.Tombstone(instance) }
+
+// Publisher keeps an instance's [Note] up to date, and takes over the notes of instances that have ended.
+type Publisher = ledger.Publisher[usesValue]
+
+// NewPublisher returns the Publisher of an instance's [Note]. It passes what ended processes have observed to inherit.
+func NewPublisher(instance string, v *ledger.View, w *ledger.Writer, inherit func(Usage)) *Publisher {
+	return ledger.NewPublisher(usesNote, ledger.PublisherOptions[usesValue]{
+		ID:       instance,
+		View:     v,
+		Writer:   w,
+		Pace:     ledger.Pace{Unchanged: waves.Renewal},
+		Lifetime: 3 * waves.Renewal,
+		Inherit: func(_ string, value *usesValue) {
+			inherit(UsageNote{value: value}.Usage(time.Now()))
+		},
+	})
+}
+
 // NewUses returns a ledger note with the topics, groups and transactional ids that a mirror's clients have begun to use since the
 // instance's last report. The instance writes this note before it acknowledges that the mirror's switch is FENCED. So once all instances
 // have acknowledged, the switch knows everything that the clients use.
@@ -132,8 +155,7 @@ func HasReported(v ledger.Notes, i *ledger.Instance) bool {
 // the increment that the instance wrote during a switch.
 type UsageNote struct {
 	*ledger.Note
-	Instance    string
-	Incremental bool
+	Instance string
 
 	value *usesValue // nil if the note is unreadable
 }
@@ -147,23 +169,29 @@ func (s UsageNote) Usage(now time.Time) Usage {
 	return s.value.usage()
 }
 
-// All returns all instances' ledger notes about what clients use, in no particular order.
+// All returns all instances' ledger notes about what clients use: the full reports, and the increments.
 func All(v *ledger.View) (all []UsageNote) {
-	for n := range v.EachNote {
-		s := UsageNote{Note: n, Instance: n.ID}
-		subject := usesNote
-		if escaped, ok := strings.CutPrefix(n.Subject, newUsesNote.With("").Name()); ok {
-			s.Instance, _ = url.PathUnescape(escaped) // A malformed name becomes "", which matches no instance.
-			s.Incremental = true
-			subject = newUsesNote.With(escaped)
-		} else if n.Subject != usesNote.Name() {
-			continue
-		}
-		var err error
-		s.value, err = subject.Shared(v, n.ID)
-		if s.value != nil || err != nil {
-			all = append(all, s)
-		}
+	for _, n := range usesNote.All(v) {
+		all = appendUsageNote(all, v, usesNote, n, n.ID)
+	}
+	return append(all, Increments(v)...)
+}
+
+// Increments returns the ledger notes that instances have written with [NewUses].
+func Increments(v *ledger.View) (all []UsageNote) {
+	for _, n := range newUsesNote.All(v) {
+		escaped := strings.TrimPrefix(n.Subject, newUsesNote.With("").Name())
+		instance, _ := url.PathUnescape(escaped) // A malformed name becomes "", which matches no instance.
+		all = appendUsageNote(all, v, newUsesNote.With(escaped), n, instance)
 	}
 	return all
+}
+
+// appendUsageNote decodes n and appends it, unless it has just been deleted.
+func appendUsageNote(all []UsageNote, v *ledger.View, s ledger.Subject[usesValue], n *ledger.Note, instance string) []UsageNote {
+	value, err := s.Shared(v, n.ID)
+	if value == nil && err == nil {
+		return all
+	}
+	return append(all, UsageNote{Note: n, Instance: instance, value: value})
 }
