@@ -19,8 +19,8 @@ const (
 	No      Level = "no"
 )
 
-// Gate is the result of one check before a switch, with an explanation and a remedy for the operator. Use [GateOf] to build a Gate whose
-// level is not OK.
+// Gate is the JSON form of the result of one check before a switch, with an explanation and a remedy for the operator. A check describes
+// what is wrong as problems, and only [GateOf] builds a Gate from them. Write a Gate directly only if its level is OK.
 type Gate struct {
 	Name   string `json:"name"`
 	Level  Level  `json:"level"`

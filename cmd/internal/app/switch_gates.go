@@ -31,8 +31,7 @@ func (h *clusterPart) switchGates(ctx context.Context, running *config.Config, c
 		}
 		return all
 	}
-	return []switchover.Gate{{
-		Name: "mirror", Level: switchover.No, Unforceable: true,
-		Text: "this instance's configuration has no mirror " + c.Mirror, Remedy: "ask an instance that has it",
-	}}
+	return []switchover.Gate{
+		switchover.RefuseEvenForced("mirror", "this instance's configuration has no mirror "+c.Mirror, "ask an instance that has it"),
+	}
 }

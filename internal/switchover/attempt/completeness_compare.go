@@ -116,13 +116,14 @@ func (a *switchFailover) compare(ctx context.Context) (err error) {
 		return found || a.skipped.inTopic(topic)
 	})
 
-	for _, f := range a.found.Findings() {
+	for _, reason := range a.found.Reasons() {
+		p := a.found.BeforeMove(reason)
 		switch {
-		case f.Kind == completeness.Differs:
-			return a.endMismatchError(a.found.Of(f.Kind)[0], c)
-		case f.Kind.Blocks() && !a.force:
+		case reason == completeness.Differs:
+			return a.endMismatchError(a.found.Of(reason)[0], c)
+		case p.Blocks && !a.force:
 			return problem.Errorf("%s: %s, or leave those records behind with --force",
-				f.Cause, problem.Text{Words: f.Before, Commands: f.Commands})
+				p.Cause, problem.Text{Words: p.Remedy, Commands: p.Named})
 		}
 	}
 	return nil

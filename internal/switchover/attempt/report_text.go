@@ -58,11 +58,12 @@ func (a *switchFailover) result(failed error) failoverResult {
 	return got
 }
 
-// findingWarnings returns a warning for each finding in r. It adds the commands that the warnings mention to commands.
+// findingWarnings returns a warning for each reason why records may be missing. It adds the commands that the warnings mention to commands.
 func findingWarnings(r completeness.Result, commands *problem.Commands) (all []string) {
-	for _, f := range r.Findings() {
-		all = append(all, f.Warning())
-		commands.Add(f.Commands...)
+	for _, reason := range r.Reasons() {
+		p := r.AfterMove(reason)
+		all = append(all, strings.TrimSuffix(p.Cause+": "+p.Remedy, ": "))
+		commands.Add(p.Named...)
 	}
 	return all
 }

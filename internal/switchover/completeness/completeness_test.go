@@ -17,7 +17,7 @@ func TestWhatNobodyHasLookedAtProvesNothing(t *testing.T) {
 	} {
 		r := Judge(e)
 		require.Empty(t, r.Assurance())
-		require.True(t, r.Findings()[0].Kind.Blocks())
+		require.True(t, r.Reasons()[0].Blocks())
 	}
 }
 
@@ -86,9 +86,9 @@ func TestJudge(t *testing.T) {
 			require.Empty(t, r.Assurance(), name)
 		default:
 			require.Empty(t, r.Assurance(), name)
-			f := r.Findings()[0]
+			f := r.BeforeMove(r.Reasons()[0])
 			require.Contains(t, f.Cause, "orders", name)
-			require.Equal(t, c.want.Blocks(), f.Before != "", "%s: a refusal needs a remedy", name)
+			require.Equal(t, c.want.Blocks(), f.Remedy != "", "%s: a refusal needs a remedy", name)
 		}
 	}
 	require.Len(t, seen, int(kinds))

@@ -32,31 +32,29 @@ func (r Result) Assurance() string {
 	return "Nothing is missing."
 }
 
-// Finding is a message for the operator about one reason why a switch may miss records. It names the affected topics or partitions, and
-// suggests remedies.
-type Finding struct {
-	Kind  Kind
-	Cause string
-	// Before is the remedy while the clients have not moved yet. After is the remedy once they have moved, and may be empty.
-	Before, After string
-	Commands      problem.Commands // the commands that Before and After suggest
-}
-
-// Warning formats the finding as a warning for the report of a switch.
-func (f Finding) Warning() string { return strings.TrimSuffix(f.Cause+": "+f.After, ": ") }
-
-// Findings returns the reasons why records may be missing, the most serious first. It leaves out open transactions, because the report of a
+// Reasons returns the reasons why records may be missing, the most serious first. It leaves out open transactions, because the report of a
 // switch counts those separately.
-func (r Result) Findings() (all []Finding) {
+func (r Result) Reasons() (all []Kind) {
 	for k := Differs; k < Open; k++ {
 		if len(r.found[k]) > 0 {
-			f := Finding{Kind: k}
-			f.Cause, f.Before, f.After = r.describe(k, &f.Commands)
-			f.Commands = f.Commands.In(f.Before + f.After)
-			all = append(all, f)
+			all = append(all, k)
 		}
 	}
 	return all
+}
+
+// BeforeMove describes one of [Result.Reasons], with the remedy for the time when the clients have not moved yet.
+func (r Result) BeforeMove(k Kind) problem.Problem {
+	var commands problem.Commands
+	cause, before, after := r.describe(k, &commands)
+	return problem.Problem{Blocks: k.Blocks(), Cause: cause, Remedy: before, Named: commands.In(before + after)}
+}
+
+// AfterMove describes one of [Result.Reasons], with the remedy for the time when the clients have moved. The remedy may be empty.
+func (r Result) AfterMove(k Kind) problem.Problem {
+	var commands problem.Commands
+	cause, before, after := r.describe(k, &commands)
+	return problem.Problem{Cause: cause, Remedy: after, Named: commands.In(before + after)}
 }
 
 func (r Result) describe(k Kind, commands *problem.Commands) (cause, before, after string) {

@@ -116,20 +116,20 @@ const maxNewPartitions = 100
 const forceRemedy = "add --force to switch without the missing records of such partitions"
 
 func (s *checker) checkPartitions(_ context.Context, f *findings) {
-	byProblem := map[partitionProblem][]string{}
-	topics := map[partitionProblem][]string{}
+	byCondition := map[partitionCondition][]string{}
+	topics := map[partitionCondition][]string{}
 	var newPartitions []string
-	classify := func(topic string, partition int32, t partitionProblem) {
+	classify := func(topic string, partition int32, t partitionCondition) {
 		switch {
 		case s.isNewPartition(topic, partition):
 			newPartitions = append(newPartitions, partitionName(topic, partition))
 		case t.state != "":
-			byProblem[t] = append(byProblem[t], partitionName(topic, partition))
+			byCondition[t] = append(byCondition[t], partitionName(topic, partition))
 			topics[t] = append(topics[t], topic)
 		}
 	}
 	for _, p := range s.parts {
-		classify(p.Topic, p.Partition, s.problemOf(p))
+		classify(p.Topic, p.Partition, s.conditionOf(p))
 	}
 	all := len(s.parts)
 	needsFailback := map[string]bool{}
@@ -141,13 +141,13 @@ func (s *checker) checkPartitions(_ context.Context, f *findings) {
 	s.src.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
 		if s.entries[partitionName(p.Topic, p.Partition)] == nil && !s.src.meta.Topics[p.Topic].IsInternal && s.Topic(p.Topic) {
 			all++
-			t := partitionProblem{state: refusedState, broken: true}
+			t := partitionCondition{state: refusedState, broken: true}
 			if s.retired[p.Topic] {
-				t = partitionProblem{state: "not mirrored since the failed-over copy was deleted", verb: "failback", broken: true}
+				t = partitionCondition{state: "not mirrored since the failed-over copy was deleted", verb: "failback", broken: true}
 			} else if needsFailback[p.Topic] {
-				t = partitionProblem{state: awaitsFailback, broken: true}
+				t = partitionCondition{state: awaitsFailback, broken: true}
 			} else if s.retried[p.Topic] || s.mayNeedFailback(p.Topic) {
-				t = partitionProblem{state: "being set up", transient: true}
+				t = partitionCondition{state: "being set up", transient: true}
 			}
 			classify(p.Topic, p.Partition, t)
 		}
@@ -162,21 +162,22 @@ func (s *checker) checkPartitions(_ context.Context, f *findings) {
 	// them. It also refuses if the ledger has no partition of the mirror yet, because nothing then shows that the mirror works.
 	allAreNew := len(newPartitions) > 0 && len(s.parts) == 0
 	if len(newPartitions) > maxNewPartitions || allAreNew {
-		byProblem[partitionProblem{state: "being set up", transient: true}] = newPartitions
+		byCondition[partitionCondition{state: "being set up", transient: true}] = newPartitions
 	}
-	for _, t := range slices.SortedFunc(maps.Keys(byProblem), func(a, b partitionProblem) int { return cmp.Compare(a.state, b.state) }) {
-		remedy := f.waitRemedy(&s.progress, byProblem[t])
+	byState := func(a, b partitionCondition) int { return cmp.Compare(a.state, b.state) }
+	for _, t := range slices.SortedFunc(maps.Keys(byCondition), byState) {
+		remedy := f.waitRemedy(&s.progress, byCondition[t])
 		switch {
 		case t.broken && t.verb == "":
 			remedy = "ask " + s.command(f, "describe") + " why"
-		case t.verb != "" && !t.broken && len(byProblem[t]) == len(s.parts):
+		case t.verb != "" && !t.broken && len(byCondition[t]) == len(s.parts):
 			remedy = "run " + s.command(f, t.verb+" --all")
 		case t.verb != "": // --all is refused while other topics are in another state
 			names := slices.Compact(topics[t])
 			remedy = "run " + s.command(f, t.verb, names[:min(len(names), 10)]...)
 		}
 		if t.broken {
-			f.broken = append(f.broken, byProblem[t]...)
+			f.broken = append(f.broken, byCondition[t]...)
 			remedy = remedy + ", or " + forceRemedy
 		}
 		if t.state == awaitsFailback {
@@ -184,10 +185,10 @@ func (s *checker) checkPartitions(_ context.Context, f *findings) {
 			remedy = "run " + s.command(f, "failback --all")
 		}
 		no := f.refuse
-		if t.transient && s.progress.StallText(byProblem[t]) == "" {
+		if t.transient && s.progress.StallText(byCondition[t]) == "" {
 			no = f.refuseForNow
 		}
-		no(someWithVerb("partition", byProblem[t], "is", "are")+" "+t.state, remedy)
+		no(someWithVerb("partition", byCondition[t], "is", "are")+" "+t.state, remedy)
 	}
 	s.checkDeletedTopics(f)
 	s.checkPartitionCounts(f)
@@ -218,42 +219,42 @@ func (s *checker) checkPartitionCounts(f *findings) {
 	}
 }
 
-// partitionProblem describes why a partition is not ready for a switch, such as being PAUSED or FAILED, and how to fix that. The zero value
-// means that the partition is ready.
-type partitionProblem struct {
+// partitionCondition is what keeps a partition from being ready for a switch, such as being PAUSED or FAILED. The partitions that have the
+// same condition share one refusal. The zero value means that the partition is ready.
+type partitionCondition struct {
 	state     string
-	verb      string // the Lockstep command that fixes the problem
+	verb      string // the Lockstep command that ends the condition
 	broken    bool   // the partition needs a repair
-	transient bool   // the problem ends by itself
+	transient bool   // the condition ends by itself
 }
 
-func (s *checker) problemOf(p *ledger.Partition) partitionProblem {
+func (s *checker) conditionOf(p *ledger.Partition) partitionCondition {
 	r := p.Record
 	switch {
 	case r == nil:
-		return partitionProblem{state: "unreadable in the ledger", broken: true}
+		return partitionCondition{state: "unreadable in the ledger", broken: true}
 	case s.sourceTopicDeleted(r):
-		return partitionProblem{state: "of a topic that the source has just deleted", transient: true}
+		return partitionCondition{state: "of a topic that the source has just deleted", transient: true}
 	case r.State == epoch.StateFailed:
-		return partitionProblem{state: "FAILED", broken: true}
+		return partitionCondition{state: "FAILED", broken: true}
 	case p.Pending():
-		return partitionProblem{state: "about to follow a command", transient: true}
+		return partitionCondition{state: "about to follow a command", transient: true}
 	case r.State == epoch.StateStopped && !s.src.meta.Topics.Has(p.Topic):
-		return partitionProblem{} // the source has deleted the topic, so nothing is left to mirror
+		return partitionCondition{} // the source has deleted the topic, so nothing is left to mirror
 	case r.State == epoch.StateStopped && s.willFailBack(p, r):
-		return partitionProblem{state: "about to start again", transient: true}
+		return partitionCondition{state: "about to start again", transient: true}
 	case r.State == epoch.StateStopped:
-		return partitionProblem{state: "STOPPED", verb: "failback"}
+		return partitionCondition{state: "STOPPED", verb: "failback"}
 	case s.refused[p.Topic] != "":
-		return partitionProblem{state: refusedState, broken: true}
+		return partitionCondition{state: refusedState, broken: true}
 	case r.State == epoch.StatePaused:
-		return partitionProblem{state: "PAUSED", verb: "resume"}
+		return partitionCondition{state: "PAUSED", verb: "resume"}
 	case r.State != epoch.StateMirroring && r.State != epoch.StateEpochFencing:
-		return partitionProblem{state: "in " + string(r.State), transient: true}
+		return partitionCondition{state: "in " + string(r.State), transient: true}
 	case r.Shadow != nil:
-		return partitionProblem{state: "being rebuilt", transient: true}
+		return partitionCondition{state: "being rebuilt", transient: true}
 	}
-	return partitionProblem{}
+	return partitionCondition{}
 }
 
 // willFailBack reports whether a STOPPED partition will be mirrored again without a further command, so that the gate need not advise a
@@ -409,15 +410,16 @@ func copiedAtLeast(l *epoch.Log) int64 {
 func (s *checker) checkOtherTopics(ctx context.Context, f *findings) {
 	f.okText = "the mirror selects every topic that the source shows to Lockstep, except those of Kafka, its vendors and Lockstep"
 	found := s.CheckOtherTopics(ctx, s.src.meta.Topics)
-	for _, x := range found.Findings() {
-		switch x.Kind {
+	for _, reason := range found.Reasons() {
+		p := found.BeforeMove(reason)
+		switch reason {
 		case completeness.Unread:
-			f.refuseForNow(x.Cause, f.suggestCheck())
+			f.refuseForNow(p.Cause, f.suggestCheck())
 		case completeness.Denied:
-			f.warn(x.Cause, "grant that user Describe, DescribeConfigs and Read on it, "+
+			f.warn(p.Cause, "grant that user Describe, DescribeConfigs and Read on it, "+
 				"or list it in topics.exclude if no client of the front needs it")
 		default:
-			f.refuse(x.Cause, x.Before+", or add --force to leave them behind")
+			f.refuse(p.Cause, p.Remedy+", or add --force to leave them behind")
 		}
 	}
 	if len(found.Of(completeness.MaybeHidden)) > 0 {
