@@ -133,10 +133,10 @@ func (s *runningMirror) runACLSync(ctx context.Context) error {
 		if loggedErr != "" && keeps {
 			text := problem.Say("ACLs are not in step with the source, so clients may be refused after a failover: %s. %s shows the difference",
 				loggedErr, problem.Run("acls --mirror", s.o.Name))
-			list = append(list, Warning{Text: text.Words})
+			list = append(list, problem.Problem{Cause: text.Words})
 		}
 		if history.switchErr != nil && keeps {
-			list = append(list, Warning{Text: history.switchErr.Error()})
+			list = append(list, problem.Problem{Cause: history.switchErr.Error()})
 		}
 		s.warn("acls", list...)
 		var soon <-chan time.Time

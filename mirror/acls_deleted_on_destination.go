@@ -46,11 +46,11 @@ func (w *aclHistory) update(p acls.Plan) {
 
 func (w *aclHistory) contested() bool { return time.Since(w.deletedAt) < topics.RevertTTL }
 
-func (w *aclHistory) warnings() []Warning {
+func (w *aclHistory) warnings() []problem.Problem {
 	if !w.contested() {
 		return nil
 	}
-	return []Warning{{Text: w.warning}}
+	return []problem.Problem{{Cause: w.warning}}
 }
 
 // aclSyncRequest returns the ledger note with which a failover has last requested a sync of the ACLs.

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/drillcleanup"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -82,9 +83,9 @@ func (h *drillHooks) Source(mirror string) *kadm.Client {
 
 func (h *drillHooks) Warn(texts map[string][]string) {
 	for _, s := range h.m.mirrors {
-		var list []Warning
+		var list []problem.Problem
 		for _, text := range texts[s.o.Name] {
-			list = append(list, Warning{Text: text})
+			list = append(list, problem.Problem{Cause: text})
 		}
 		s.warn("drill", list...)
 	}

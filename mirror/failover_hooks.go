@@ -129,8 +129,10 @@ func (h failoverHooks) NeedsCompactionRestart() bool {
 
 func (h failoverHooks) Trimmed() map[string]bool {
 	trimmed := map[string]bool{}
-	for _, w := range h.s.m.Warnings() {
-		trimmed[w.Topic] = trimmed[w.Topic] || w.Kind == "retention"
+	for _, p := range h.s.m.warnings.sorted() {
+		if p.Kind == "retention" {
+			trimmed[p.Where[0]] = true
+		}
 	}
 	return trimmed
 }

@@ -36,7 +36,7 @@ type QuotaOptions struct {
 }
 
 // Gap describes a group config or quota that clients have on the source, but would or might lack on the destination. It holds the cause and
-// the remedy as text for the operator.
+// the remedy as text for the operator. Gap is only the public form of such a problem, and gapOf builds it.
 type Gap struct {
 	Cause, Remedy string
 	// Denied is "source" or "destination" if Lockstep's user lacks a right on that cluster. Remedy is empty in that case.
@@ -44,6 +44,10 @@ type Gap struct {
 	// Fault is true if Lockstep is configured to copy the config or quota, and so should have prevented the gap. It is false if Lockstep
 	// only compares the clusters.
 	Fault bool
+}
+
+func gapOf(g entities.Gap) Gap {
+	return Gap{Cause: g.Cause, Remedy: g.Remedy, Denied: g.Denied, Fault: g.Fault}
 }
 
 // Comparison holds Kafka clients for a mirror's source and destination, and compares the two clusters' ACLs, group configs and client
@@ -85,7 +89,7 @@ func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, er
 	}
 	out := Compared{InStep: d.InStep, Due: d.Changes}
 	for _, g := range d.Gaps {
-		out.Gaps = append(out.Gaps, Gap(g))
+		out.Gaps = append(out.Gaps, gapOf(g))
 	}
 	return out, nil
 }
@@ -245,21 +249,18 @@ func (e *clientConfigSync) syncAndWarn(ctx context.Context, shouldSync bool, log
 		return logged
 	}
 	if err != nil {
-		gaps = []entities.Gap{
-			{
-				Fault:  true,
-				Cause:  fmt.Sprintf("the %s may not be in step with the source: %v", e.name, err),
-				Remedy: "Lockstep tries again every metadata_refresh",
-			},
-		}
+		gaps = []entities.Gap{{Fault: true, Problem: problem.Problem{
+			Cause:  fmt.Sprintf("the %s may not be in step with the source: %v", e.name, err),
+			Remedy: "Lockstep tries again every metadata_refresh",
+		}}}
 	}
-	var list []Warning
+	var list []problem.Problem
 	for _, g := range gaps {
 		if g.Denied != "" {
 			g.Remedy = problem.Say("%s prints the command that grants the right", problem.Run("check")).Words
 		}
 		if g.Fault {
-			list = append(list, Warning{Text: g.Cause + ": " + g.Remedy})
+			list = append(list, problem.Problem{Cause: g.Cause + ": " + g.Remedy})
 			text += g.Cause + ". "
 		}
 	}

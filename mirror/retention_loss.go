@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
@@ -385,7 +386,7 @@ func (w *retentionMonitor) publish() {
 			w.gauge.DeletePartialMatch(prometheus.Labels{"topic": topic})
 		}
 	}
-	var all []Warning
+	var all []problem.Problem
 	for topic, sum := range sums {
 		w.gauge.WithLabelValues(topic, "kept").Set(float64(sum.kept))
 		w.gauge.WithLabelValues(topic, "expired").Set(float64(sum.expired))
@@ -397,7 +398,7 @@ func (w *retentionMonitor) publish() {
 			"A failover would lose them. Let retention.ms and retention.bytes follow the source, "+
 			"then see \"Start a topic anew\" in docs/troubleshooting.md",
 			plural.Of(sum.kept, "offset"), plural.Of(sum.partitions, "partition"), sum.first, l.kept, l.to-1)
-		all = append(all, Warning{Topic: topic, Text: text})
+		all = append(all, problem.Problem{Where: []string{topic}, Cause: text})
 		if w.published[topic].kept == 0 {
 			w.s.log.Warn("the destination has deleted records that the source still keeps", "topic", topic, "detail", text)
 		}

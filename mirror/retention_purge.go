@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
@@ -130,7 +131,7 @@ func (x *purger) deleteBelow(ctx context.Context, upTo kadm.Offsets) error {
 		}
 		req.Topics = append(req.Topics, t)
 	}
-	var warnings []Warning
+	var warnings []problem.Problem
 	if len(req.Topics) > 0 {
 		resp, err := req.RequestWith(ctx, x.s.m.client)
 		if err != nil {
@@ -143,9 +144,9 @@ func (x *purger) deleteBelow(ctx context.Context, upTo kadm.Offsets) error {
 				err := kerr.ErrorForCode(p.ErrorCode)
 				if !warned[t.Topic] && (errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.PolicyViolation)) {
 					warned[t.Topic] = true
-					warnings = append(warnings, Warning{
-						Topic: t.Topic,
-						Text: fmt.Sprintf("the topic has no retention, and the destination keeps records that the source has deleted, "+
+					warnings = append(warnings, problem.Problem{
+						Where: []string{t.Topic},
+						Cause: fmt.Sprintf("the topic has no retention, and the destination keeps records that the source has deleted, "+
 							"so its disks fill up: grant Lockstep's user Delete on the topic there (%v)", err),
 					})
 				}

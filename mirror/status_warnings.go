@@ -12,11 +12,17 @@ import (
 
 // Warning is a message for the operator about a problem of a mirror or of one of its topics. Mirroring goes on, but the problem would cost
 // data at a failover.
+//
+// Warning is only the public form of such a message. The mirror keeps each warning as a problem, which warningOf converts.
 type Warning struct {
 	Mirror string
 	Topic  string // empty when it concerns the whole mirror
 	Kind   string // one word, for programs
 	Text   string // what is wrong and what to do about it
+}
+
+func warningOf(p problem.Problem) Warning {
+	return Warning{Mirror: p.Mirror, Topic: strings.Join(p.Where, ""), Kind: p.Kind, Text: p.Cause}
 }
 
 // warningStore holds an instance's current warnings for operators, by mirror and kind. No other lock is taken while its lock is held.
@@ -28,22 +34,18 @@ type warningStore struct {
 	idleIncludes sync.Map
 }
 
-// warn replaces the mirror's warnings of one kind, and an empty list clears them. It uses only the fields Topic and Text of each warning.
-func (s *runningMirror) warn(kind string, list ...Warning) {
-	found := make([]problem.Problem, len(list))
-	for i, w := range list {
-		found[i] = problem.Problem{
-			Mirror:  s.o.Name,
-			Kind:    kind,
-			Title:   "warning about " + kind,
-			Cause:   w.Text,
-			Command: problem.Run("describe --mirror", s.o.Name),
-		}
+// warn replaces the mirror's warnings of one kind, and an empty list clears them. The caller sets only each warning's Cause, and Where if
+// the warning is about a topic. Any advice must be in Cause, because a [Warning] has only that text.
+func (s *runningMirror) warn(kind string, found ...problem.Problem) {
+	for i := range found {
 		p := &found[i]
-		if w.Topic != "" {
-			p.Where = []string{w.Topic}
+		p.Mirror = s.o.Name
+		p.Kind = kind
+		p.Title = "warning about " + kind
+		p.Command = problem.Run("describe --mirror", s.o.Name)
+		if len(p.Where) > 0 {
 			p.Title = "with a " + p.Title
-			p.Command = problem.Run("describe --topic", w.Topic)
+			p.Command = problem.Run("describe --topic", p.Where[0])
 		}
 	}
 	s.setWarnings(kind, found)
@@ -62,7 +64,7 @@ func (s *runningMirror) setWarnings(kind string, found []problem.Problem) {
 // Warnings returns this instance's current warnings, sorted by mirror and topic.
 func (m *Manager) Warnings() (out []Warning) {
 	for _, p := range m.warnings.sorted() {
-		out = append(out, Warning{Mirror: p.Mirror, Topic: strings.Join(p.Where, ""), Kind: p.Kind, Text: p.Cause})
+		out = append(out, warningOf(p))
 	}
 	return out
 }
@@ -80,10 +82,10 @@ func (w *warningStore) sorted() []problem.Problem {
 
 // warnOfTopics replaces the mirror's warnings of one kind with the given texts, which are listed by topic.
 func (s *runningMirror) warnOfTopics(kind string, byTopic map[string][]string) {
-	var list []Warning
+	var list []problem.Problem
 	for topic, texts := range byTopic {
 		for _, text := range texts {
-			list = append(list, Warning{Topic: topic, Text: text})
+			list = append(list, problem.Problem{Where: []string{topic}, Cause: text})
 		}
 	}
 	s.warn(kind, list...)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // Options holds what a [Service] needs to handle operators' requests: access to the ledger, and functions that query the instance's running
@@ -56,8 +57,8 @@ type Options struct {
 	// if a failback of the partition would be refused.
 	SharedOffsets func(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error)
 	GroupHooks    GroupHooks
-	// Warnings returns this instance's warnings.
-	Warnings func() []Warning
+	// Warnings returns this instance's warnings. If a warning is about a topic, its Where has that topic and nothing else.
+	Warnings func() []problem.Problem
 	// ACLs returns the changes that a sync of a mirror's ACLs would make now.
 	ACLs func(ctx context.Context, mirror string) (*ACLDiff, error)
 	// Groups returns the consumer groups' offsets that this instance knows and for which keep returns true. For an entry about a group as a

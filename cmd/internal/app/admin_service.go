@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // newControl returns the service that the admin API calls.
@@ -127,10 +128,13 @@ func (h *clusterPart) partitionCount(ctx context.Context, topic string) (int32, 
 }
 
 // warnings returns the warnings that `lockstep status` and `lockstep describe` show.
-func (h *clusterPart) warnings() []control.Warning {
-	out := []control.Warning{}
+func (h *clusterPart) warnings() (out []problem.Problem) {
 	for _, w := range h.mirrors.manager().Warnings() {
-		out = append(out, control.Warning(w))
+		p := problem.Problem{Mirror: w.Mirror, Kind: w.Kind, Cause: w.Text}
+		if w.Topic != "" {
+			p.Where = []string{w.Topic}
+		}
+		out = append(out, p)
 	}
 	// The process remembers the latest replacement of any destination cluster or ledger. These warnings are for one cluster only, so the
 	// replacement is ignored if it happened at the other cluster.
@@ -138,7 +142,7 @@ func (h *clusterPart) warnings() []control.Warning {
 		// For a limited time, the operator is warned that a different cluster is now at the destination's address. There is no warning if
 		// only the ledger is new, because the cluster is then still the same.
 		if !e.onlyLedger && time.Since(e.at) <= replacedWarningLife {
-			out = append(out, control.Warning{Kind: "destination_replaced", Text: e.Error()})
+			out = append(out, problem.Problem{Kind: "destination_replaced", Title: "destination replaced", Cause: e.Error()})
 		}
 	}
 	return out

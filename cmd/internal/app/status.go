@@ -3,6 +3,7 @@ package app
 import (
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
@@ -79,7 +80,7 @@ func (h *clusterPart) status() any {
 		"ledger_read_at":  h.view.FreshAt().UTC().Format(time.RFC3339Nano),
 		"partitions":      rows,
 		"broken_entries":  len(h.view.UnreadableEntries()),
-		"warnings":        h.warnings(),
+		"warnings":        control.WarningsOf(h.warnings()),
 		"instance":        h.id,
 		"instances":       h.control.Instances(),
 	}

@@ -51,12 +51,9 @@ func (m *Monitor) gatherFacts(l *snapshot, mirrors Mirrors) *verdict.Facts {
 			})
 		}
 	}
-	warnings, _ := m.o.Control.Warnings(control.Selection{}) // can't fail, because the empty selection is valid
-	for _, w := range warnings {
-		if w.Mirror == "" {
-			// warnings about a mirror are skipped, because they arrive in the reports of the instances that run the mirror
-			f.Findings.Add("", "", verdict.Trouble{Kind: w.Kind, Title: strings.ReplaceAll(w.Kind, "_", " "), Cause: w.Text})
-		}
+	// Warnings about a mirror are not added here, because they arrive in the reports of the instances that run the mirror.
+	for _, p := range m.o.Control.InstanceProblems() {
+		f.Findings.Add("", "", p)
 	}
 	return f
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
@@ -61,10 +62,15 @@ func (d *tableDetails) troubleNumber(row RowTrouble) int {
 
 // RowTrouble is the short form of a problem that the status page shows in a partition's table row. It points out what the partition's state
 // doesn't show, such as a MIRRORING partition that is behind.
+//
+// RowTrouble is only the form in the admin API's JSON and in the ledger, and rowTroubleOf builds it from a problem. A row can also have a
+// mere label, such as "not measured", which has no cause or remedy.
 type RowTrouble struct {
 	Title  string `json:"title"`
 	Blocks bool   `json:"blocks"`
 }
+
+func rowTroubleOf(p problem.Problem) RowTrouble { return RowTrouble{Title: p.Title, Blocks: p.Blocks} }
 
 // worse returns the more serious of two troubles, because a row has room for only one. A warning must not hide a trouble that blocks a
 // failover. An empty Title means that there is no trouble.
@@ -84,7 +90,7 @@ func (m rowTroubles) add(findings verdict.Findings) {
 	for _, f := range findings {
 		for _, name := range f.Names() {
 			key := [2]string{f.Noun, name}
-			m[key] = m[key].worse(RowTrouble{f.Title, f.Blocks})
+			m[key] = m[key].worse(rowTroubleOf(f.Trouble))
 		}
 	}
 }

@@ -18,10 +18,9 @@ const (
 	destination = "destination"
 )
 
-// Gap is a finding for the operator: group configs or quotas that clients have on the source are, or might be, missing on the destination.
-// It has the cause and the remedy.
+// Gap is the problem that group configs or quotas that clients have on the source are, or might be, missing on the destination.
 type Gap struct {
-	Cause, Remedy string
+	problem.Problem
 	// Denied is "source" or "destination" if Lockstep's user lacks a permission on that cluster. Remedy is then empty.
 	Denied string
 	// Fault is true if Lockstep is configured to copy the missing values, but is unable to. Only such a Gap becomes a warning of the
@@ -56,18 +55,16 @@ func (g gapSet) list() (out []Gap) {
 	for r, about := range g {
 		slices.Sort(about)
 		out = append(out, Gap{
-			Cause:  strings.Replace(r.cause, "%s", problem.ListFirst(about, maxNamed), 1),
-			Remedy: r.remedy,
-			Denied: r.denied,
-			Fault:  r.fault,
+			Problem: problem.Problem{Cause: strings.Replace(r.cause, "%s", problem.ListFirst(about, maxNamed), 1), Remedy: r.remedy},
+			Denied:  r.denied,
+			Fault:   r.fault,
 		})
 	}
 	slices.SortFunc(out, func(a, b Gap) int { return cmp.Or(cmp.Compare(b.Denied, a.Denied), cmp.Compare(a.Cause, b.Cause)) })
 	if n := len(out) - maxGaps; n > 1 {
 		out = append(out[:maxGaps], Gap{
-			Cause:  fmt.Sprintf("there are %d more such findings", n),
-			Remedy: "mend these first, and check again",
-			Fault:  true,
+			Problem: problem.Problem{Cause: fmt.Sprintf("there are %d more such findings", n), Remedy: "mend these first, and check again"},
+			Fault:   true,
 		})
 	}
 	return out
