@@ -40,18 +40,13 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 	o.FencedProgress = func() map[partkey.Key]groups.CopyProgress { return s.collectProgress(true) }
 	o.MovedGroups = s.movedGroups
 	o.Seats = seatnote.Reader{View: m.opts.View}
-	o.Warn = func(found []groups.Warning) {
-		list := make([]problem.Problem, len(found))
-		for i, w := range found {
-			list[i] = problem.Problem{
-				Mirror:  s.o.Name,
-				Kind:    "groups",
-				Title:   w.Title,
-				Cause:   w.Text,
-				Command: problem.Run("describe --mirror", s.o.Name, "--groups"),
-			}
+	o.Warn = func(found []problem.Problem) {
+		for i := range found {
+			found[i].Mirror = s.o.Name
+			found[i].Kind = "groups"
+			found[i].Command = problem.Run("describe --mirror", s.o.Name, "--groups")
 		}
-		s.setWarnings("groups", list)
+		s.setWarnings("groups", found)
 	}
 	o.AdvanceStart = func(k partkey.Key, start int64) {
 		if p := s.engine.Partition(k.Topic, k.Partition); p != nil {

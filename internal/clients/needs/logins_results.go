@@ -272,31 +272,37 @@ func (o Outcome) describeUsers() string {
 }
 
 // Explain says what is wrong with the logins of an outcome that is not [Accepted].
-func (o Outcome) Explain(cluster string) (cause, remedy string) {
+func (o Outcome) Explain(cluster string) problem.Problem {
 	return o.explain(o.describeUsers(), cluster)
 }
 
-func (r Result) explain(users, cluster string) (cause, remedy string) {
+func (r Result) explain(users, cluster string) problem.Problem {
 	what := "the password that the users file has for " + users
 	if r.Swap {
 		what = "the login that Lockstep makes for " + users
 	}
+	var p problem.Problem
 	switch {
 	case r.State == Missing:
-		return "the users file has no entry for " + users, "Add an entry for each user."
+		p.Cause = "the users file has no entry for " + users
+		p.Remedy = "Add an entry for each user."
 	case r.State == Failed && r.Swap:
-		return what + " fails at " + cluster + inParentheses(r.Why),
-			"Correct each user's sasl in the users file, or its account at that cluster."
+		p.Cause = what + " fails at " + cluster + inParentheses(r.Why)
+		p.Remedy = "Correct each user's sasl in the users file, or its account at that cluster."
 	case r.State == Failed:
-		return what + " fails at " + cluster + inParentheses(r.Why),
-			"Give both client.password_file and that cluster the password that the clients have."
+		p.Cause = what + " fails at " + cluster + inParentheses(r.Why)
+		p.Remedy = "Give both client.password_file and that cluster the password that the clients have."
 	case r.State == PartlyAccepted:
-		return cluster + " accepts only one of the two passwords that the users file has for " + users, finishChange
+		p.Cause = cluster + " accepts only one of the two passwords that the users file has for " + users
+		p.Remedy = finishChange
 	case r.State == Unsafe:
-		return what + " is not tried at " + cluster,
-			"Try it yourself, because Lockstep sends it only to brokers whose certificate it verifies."
+		p.Cause = what + " is not tried at " + cluster
+		p.Remedy = "Try it yourself, because Lockstep sends it only to brokers whose certificate it verifies."
+	default:
+		p.Cause = what + " is not proven at " + cluster + " yet" + inParentheses(r.Why)
+		p.Remedy = awaitTrialAdvice().Words
 	}
-	return what + " is not proven at " + cluster + " yet" + inParentheses(r.Why), awaitTrialAdvice().Words
+	return p
 }
 
 // finishChange is the advice for an unfinished change of password. The text fits whether the cluster has the old password or the new one.
@@ -308,13 +314,15 @@ func awaitTrialAdvice() problem.Text {
 }
 
 // Explain says what is wrong with a port that is not [Accepted].
-func (p Port) Explain(cluster string) (cause, remedy string) {
+func (p Port) Explain(cluster string) problem.Problem {
 	what := fmt.Sprintf("port %d of %s, to which listeners[%d] leads,", p.Number, cluster, p.Listener)
 	if p.State == Failed {
-		return what + " can't be used" + inParentheses(p.Why),
-			fmt.Sprintf("Correct listeners[%d].at, or let each broker listen at that port, on a host of its own.", p.Listener)
+		return problem.Problem{
+			Cause:  what + " can't be used" + inParentheses(p.Why),
+			Remedy: fmt.Sprintf("Correct listeners[%d].at, or let each broker listen at that port, on a host of its own.", p.Listener),
+		}
 	}
-	return what + " is not proven yet", awaitTrialAdvice().Words
+	return problem.Problem{Cause: what + " is not proven yet", Remedy: awaitTrialAdvice().Words}
 }
 
 func inParentheses(why string) string {

@@ -54,38 +54,52 @@ func (j *judge) testedByFront(r Row) bool {
 	return !swapsLogins(j.Routes.of(r.Login))
 }
 
-// reported is a value, such as a problem with a login, together with the instances that have reported it. It lets one message cover all
+// reported is a text, such as the digest of a users file, together with the instances that have reported it. It lets one message cover all
 // these instances.
-type reported[T comparable] struct {
-	what      T
+type reported struct {
+	what      string
 	instances []string
-	rows      []Row
 }
 
-func addReported[T comparable](all []reported[T], what T, instance string, rows ...Row) []reported[T] {
-	i := slices.IndexFunc(all, func(s reported[T]) bool { return s.what == what })
+func addReported(all []reported, what, instance string) []reported {
+	i := slices.IndexFunc(all, func(s reported) bool { return s.what == what })
 	if i < 0 {
 		i = len(all)
-		all = append(all, reported[T]{what: what})
+		all = append(all, reported{what: what})
+	}
+	all[i].instances = append(all[i].instances, instance)
+	return all
+}
+
+// onInstances returns the beginning of a cause that the given instances have reported.
+func onInstances(instances []string) string {
+	return "on " + countAndList("instance", sorted(instances)) + ", "
+}
+
+// loginProblem is the problem that a test of a login or of a broker port has found, together with where it applies.
+type loginProblem struct {
+	problem.Problem
+	Result
+	instances []string // the instances that have reported the problem
+	rows      []Row    // the observed logins that have the problem
+}
+
+// addLoginProblem adds a problem that an instance has reported. Equal problems are merged, so that one message covers all instances.
+func addLoginProblem(all []loginProblem, p problem.Problem, r Result, instance string, rows ...Row) []loginProblem {
+	i := slices.IndexFunc(all, func(d loginProblem) bool { return d.Result == r && d.Cause == p.Cause })
+	if i < 0 {
+		i = len(all)
+		all = append(all, loginProblem{Problem: p, Result: r})
 	}
 	all[i].instances = append(all[i].instances, instance)
 	all[i].rows = rows
 	return all
 }
 
-func (s reported[T]) messagePrefix() string {
-	return "on " + countAndList("instance", sorted(s.instances)) + ", "
-}
-
-// loginProblem describes a test of a login or a broker port that has not succeeded. It has the test's result, and the cause and the remedy
-// to show to the operator.
-type loginProblem struct {
-	Result
-	cause, remedy string
-}
+func (d loginProblem) causeOnInstances() string { return onInstances(d.instances) + d.Cause }
 
 // loginProblems returns the problems that the instances report for the logins in rows at one cluster.
-func (j *judge) loginProblems(rows []Row, side epoch.Side) (all []reported[loginProblem]) {
+func (j *judge) loginProblems(rows []Row, side epoch.Side) (all []loginProblem) {
 	for _, p := range j.Seen.Proofs {
 		var results []Result
 		by := map[Result][]Row{}
@@ -107,20 +121,18 @@ func (j *judge) loginProblems(rows []Row, side epoch.Side) (all []reported[login
 			for _, row := range by[r] {
 				names = append(names, quoted(cmp.Or(row.User, row.Subject)))
 			}
-			cause, remedy := r.explain(countAndList("user", names), j.clusterLabel(side))
-			all = addReported(all, loginProblem{r, cause, remedy}, p.Instance, by[r]...)
+			all = addLoginProblem(all, r.explain(countAndList("user", names), j.clusterLabel(side)), r, p.Instance, by[r]...)
 		}
 	}
 	return all
 }
 
 // unseenLoginProblems returns the problems that the instances report for entries of the users file whose clients no front has observed.
-func (j *judge) unseenLoginProblems() (all []reported[loginProblem]) {
+func (j *judge) unseenLoginProblems() (all []loginProblem) {
 	for _, p := range j.Seen.Proofs {
 		for _, o := range p.Outcomes {
 			if !o.Seen && o.State != Accepted {
-				cause, remedy := o.Explain(j.clusterLabel(o.Side))
-				all = addReported(all, loginProblem{o.Result, cause, remedy}, p.Instance)
+				all = addLoginProblem(all, o.Explain(j.clusterLabel(o.Side)), o.Result, p.Instance)
 			}
 		}
 	}
@@ -128,12 +140,11 @@ func (j *judge) unseenLoginProblems() (all []reported[loginProblem]) {
 }
 
 // portProblems returns the problems that the instances report for the broker ports to which their listeners connect at the destination.
-func (j *judge) portProblems() (all []reported[loginProblem]) {
+func (j *judge) portProblems() (all []loginProblem) {
 	for _, p := range j.Seen.Proofs {
 		for _, port := range p.Ports {
 			if port.Side == j.To && port.State != Accepted {
-				cause, remedy := port.Explain(j.clusterLabel(j.To))
-				all = addReported(all, loginProblem{Result{State: port.State}, cause, remedy}, p.Instance)
+				all = addLoginProblem(all, port.Explain(j.clusterLabel(j.To)), Result{State: port.State}, p.Instance)
 			}
 		}
 	}
@@ -145,14 +156,14 @@ func (j *judge) reportAsWarning(p problem.Problem, transient bool) {
 	j.found = append(j.found, Finding{Problem: p, Gate: GateUsers, Last: j.Now, WarnInVerdict: true, Transient: transient})
 }
 
-func (j *judge) reportPending(d reported[loginProblem]) {
+func (j *judge) reportPending(d loginProblem) {
 	p := problem.Problem{
 		Kind:    KindUnproven,
 		Unknown: UnknownLogins,
 		Blocks:  true,
 		Title:   "logins not proven yet",
-		Cause:   d.messagePrefix() + d.what.cause,
-		Remedy:  d.what.remedy,
+		Cause:   d.causeOnInstances(),
+		Remedy:  d.Remedy,
 	}
 	p.Named = awaitTrialAdvice().Commands.In(p.Remedy)
 	j.reportAsWarning(p, true)
@@ -170,22 +181,22 @@ func (j *judge) checkSwappedLogins() {
 	// verifies the clients against the users file.
 	withPassword := filterRows(rows, func(r Row) bool { return r.Mechanism != "" && !j.route(r.Login, j.To.Other()).Swap })
 	for _, d := range slices.Concat(j.loginProblems(rows, j.To), j.loginProblems(withPassword, j.To.Other())) {
-		switch w := d.what; {
-		case w.Side != j.To && w.State == Missing:
-		case w.State == Failed:
-			j.reportUnmet(GateUsers, "logins", d.rows, d.messagePrefix()+w.cause, andTry(w.remedy), j.tryLoginsCommand())
-		case w.State == Missing && w.Swap:
-			j.reportUnmet(GateUsers, "logins", d.rows, d.messagePrefix()+w.cause, w.remedy, nil)
+		switch {
+		case d.Side != j.To && d.State == Missing:
+		case d.State == Failed:
+			j.reportUnmet(GateUsers, "logins", d.rows, d.causeOnInstances(), andTry(d.Remedy), j.tryLoginsCommand())
+		case d.State == Missing && d.Swap:
+			j.reportUnmet(GateUsers, "logins", d.rows, d.causeOnInstances(), d.Remedy, nil)
 		case !slices.ContainsFunc(d.rows, j.isCurrent):
-		case w.State == PartlyAccepted:
+		case d.State == PartlyAccepted:
 			j.reportAsWarning(problem.Problem{
 				Kind:   KindConfig,
 				Title:  "a change of password is not finished",
-				Cause:  d.messagePrefix() + w.cause,
-				Remedy: w.remedy,
+				Cause:  d.causeOnInstances(),
+				Remedy: d.Remedy,
 			}, false)
-		case w.State == Missing, w.State == Unsafe:
-			j.reportUnknown(GateUsers, UnknownLogins, d.messagePrefix()+w.cause, w.remedy, nil)
+		case d.State == Missing, d.State == Unsafe:
+			j.reportUnknown(GateUsers, UnknownLogins, d.causeOnInstances(), d.Remedy, nil)
 		default:
 			j.reportPending(d)
 		}
@@ -202,23 +213,23 @@ func (j *judge) checkInstances() {
 	// true if the test used the credentials that Lockstep swaps in, and false if it used the client's own password. The field Felt is true
 	// if the login has recently failed for a real client too.
 	for _, d := range j.unseenLoginProblems() {
-		switch w := d.what; {
-		case w.Felt && w.Side != j.To: // reportLockedOut reports this case.
-		case w.Swap && w.State == Failed:
-			j.reportFailingEntries(d, w.Side == j.To)
-		case w.Swap && w.Side == j.To:
+		switch {
+		case d.Felt && d.Side != j.To: // reportLockedOut reports this case.
+		case d.Swap && d.State == Failed:
+			j.reportFailingEntries(d, d.Side == j.To)
+		case d.Swap && d.Side == j.To:
 			j.reportPending(d)
-		case w.Side == j.To || (!w.Swap && w.State != PartlyAccepted):
+		case d.Side == j.To || (!d.Swap && d.State != PartlyAccepted):
 			// A test login with the client's own password has not succeeded. Only warn, because the test had to guess the SASL mechanism:
 			// no front has seen these users log in.
 			//
 			// An entry in the users file can have two passwords, and PartlyAccepted means that only one of them works. That state is
 			// reported only for the destination.
-			j.warn(GateUsers, d.messagePrefix()+w.cause, w.remedy, nil)
+			j.warn(GateUsers, d.causeOnInstances(), d.Remedy, nil)
 		}
 	}
 	for _, d := range j.portProblems() {
-		if d.what.State != Failed {
+		if d.State != Failed {
 			j.reportPending(d)
 			continue
 		}
@@ -226,8 +237,8 @@ func (j *judge) checkInstances() {
 			Kind:   KindUnmet,
 			Blocks: true,
 			Title:  "clients would not reach the destination",
-			Cause:  d.messagePrefix() + d.what.cause,
-			Remedy: d.what.remedy,
+			Cause:  d.causeOnInstances(),
+			Remedy: d.Remedy,
 		}})
 	}
 	j.checkUsersFiles()
@@ -236,13 +247,13 @@ func (j *judge) checkInstances() {
 
 // reportFailingEntries reports that the test logins of some users in the users file have failed. No client is using these logins at the
 // moment.
-func (j *judge) reportFailingEntries(d reported[loginProblem], blocks bool) {
+func (j *judge) reportFailingEntries(d loginProblem, blocks bool) {
 	p := problem.Problem{
 		Kind:   KindConfig,
 		Blocks: blocks,
 		Title:  "logins of the users file fail",
-		Cause:  d.messagePrefix() + d.what.cause,
-		Remedy: d.what.remedy,
+		Cause:  d.causeOnInstances(),
+		Remedy: d.Remedy,
 	}
 	if j.Mirror != "" {
 		p.Remedy = andTry(p.Remedy)
@@ -286,7 +297,7 @@ func (n Need) whyUnverifiable() (why, remedy string) {
 // checkUsersFiles reports the instances whose users file is broken. That is serious, because an instance may go on using the users that it
 // loaded earlier. A user who has been removed from the file could then still log in.
 func (j *judge) checkUsersFiles() {
-	var broken []reported[string]
+	var broken []reported
 	for _, p := range j.Seen.Proofs {
 		if p.Broken != "" {
 			broken = addReported(broken, p.Broken, p.Instance)
@@ -297,7 +308,7 @@ func (j *judge) checkUsersFiles() {
 			Kind:   KindConfig,
 			Blocks: true,
 			Title:  "a users file is broken",
-			Cause:  b.messagePrefix() + "the users may not be those that the files list (" + b.what + ")",
+			Cause:  onInstances(b.instances) + "the users may not be those that the files list (" + b.what + ")",
 			Remedy: "Mend the file. Until then, a user that was removed from it may still log in, and Lockstep can't start.",
 		}})
 	}
@@ -306,7 +317,7 @@ func (j *judge) checkUsersFiles() {
 // checkInstancesAgree reports the instances that would treat a client differently from the other instances, because their listeners or
 // users files differ.
 func (j *judge) checkInstancesAgree() {
-	var digests []reported[string]
+	var digests []reported
 	var changed time.Time
 	var unreported, plain, keyed, behind []string
 	for _, p := range j.Seen.Proofs {
@@ -329,8 +340,8 @@ func (j *judge) checkInstancesAgree() {
 		}
 	}
 	if len(unreported) > 0 && len(j.Routes) > 0 {
-		j.reportPending(reported[loginProblem]{
-			what:      loginProblem{cause: "nothing is proven yet", remedy: awaitTrialAdvice().Words},
+		j.reportPending(loginProblem{
+			Problem:   problem.Problem{Cause: "nothing is proven yet", Remedy: awaitTrialAdvice().Words},
 			instances: unreported,
 		})
 	}
@@ -389,17 +400,17 @@ func (w Routes) lack(other Routes) bool {
 // reportLockedOut returns the logins of these clients.
 func (j *judge) reportLockedOut() map[Login]bool {
 	named := map[Login]bool{}
-	refuses := func(d reported[loginProblem], clients string) {
+	refuses := func(d loginProblem, clients string) {
 		j.found = append(j.found, Finding{Last: j.Now, Problem: problem.Problem{
 			Kind:   KindRefused,
 			Blocks: true,
 			Title:  "clients can't use the destination",
-			Cause:  d.messagePrefix() + d.what.cause + clients,
-			Remedy: d.what.remedy,
+			Cause:  d.causeOnInstances() + clients,
+			Remedy: d.Remedy,
 		}})
 	}
 	for _, d := range j.loginProblems(j.activeSwappedAt(j.To), j.To) {
-		if d.what.State == Failed || d.what.State == Missing {
+		if d.State == Failed || d.State == Missing {
 			refuses(d, ", which shuts out "+describeClients(d.rows))
 			for _, r := range d.rows {
 				named[r.Login] = true
@@ -407,12 +418,12 @@ func (j *judge) reportLockedOut() map[Login]bool {
 		}
 	}
 	for _, d := range j.unseenLoginProblems() {
-		if d.what.Side == j.To && d.what.Felt {
+		if d.Side == j.To && d.Felt {
 			refuses(d, "")
 		}
 	}
 	for _, d := range j.portProblems() {
-		if d.what.State == Failed {
+		if d.State == Failed {
 			refuses(d, "")
 		}
 	}
@@ -449,7 +460,7 @@ func (j *judge) checkIdleLogins(side epoch.Side, judged []Row) {
 		named[r.Login] = true
 	}
 	for _, d := range j.loginProblems(filterRows(j.swappedAt(side), func(r Row) bool { return !named[r.Login] }), side) {
-		if d.what.State == Failed {
+		if d.State == Failed {
 			j.reportFailingEntries(d, false)
 		}
 	}
@@ -462,7 +473,7 @@ func JudgeWithoutFront(p LoginReport, now time.Time) []Finding {
 	j := newJudge(Input{Now: now, To: epoch.SideDestination, Routes: p.Ways, Seen: Observations{Proofs: []LoginReport{p}}})
 	j.reportLockedOut()
 	for _, d := range j.unseenLoginProblems() {
-		if d.what.State == Failed && !d.what.Felt {
+		if d.State == Failed && !d.Felt {
 			j.reportFailingEntries(d, false)
 		}
 	}

@@ -53,16 +53,21 @@ func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (DeniedPatt
 	return denied, nil
 }
 
-// Explain returns a warning that describes the effect of the missing rights. visible is the number of matching groups that the mirror does
-// see.
-func (d DeniedPatterns) Explain(visible int) string {
+// Explain describes the effect of the missing rights, and the remedy. visible is the number of matching groups that the mirror does see.
+func (d DeniedPatterns) Explain(visible int) problem.Problem {
 	const remedy = "Grant it Describe on the groups, or narrow groups.include to the names and prefixes that its ACLs cover"
 	if visible == 0 {
-		return fmt.Sprintf("the source's user may not describe groups that match %q, and sees none: no offsets are carried over, "+
-			"so every consumer starts over after a failover. %s, or set groups.enabled to false", []string(d), remedy)
+		return problem.Problem{
+			Cause: fmt.Sprintf("the source's user may not describe groups that match %q, and sees none: no offsets are carried over, "+
+				"so every consumer starts over after a failover", []string(d)),
+			Remedy: remedy + ", or set groups.enabled to false",
+		}
 	}
-	return fmt.Sprintf("the source's user may describe only some of the groups that match %q: "+
-		"the offsets of any others are not carried over. %s", []string(d), remedy)
+	return problem.Problem{
+		Cause: fmt.Sprintf("the source's user may describe only some of the groups that match %q: "+
+			"the offsets of any others are not carried over", []string(d)),
+		Remedy: remedy,
+	}
 }
 
 // MayFollow returns nil if the broker's Metadata response shows that the user may read OffsetsTopic. With brokers before Kafka 2.3, only

@@ -55,7 +55,7 @@ func (s *Sync) summarize(parts partSet, scope func(*Partition) bool) {
 		})
 	}
 	coverage, _ := s.coverageWarnings()
-	warnings := textsOf(coverage)
+	warnings := causesOf(coverage)
 	for topic, p := range first {
 		p.report.Names = names[topic].Names()
 		p.report.Warnings = warnings

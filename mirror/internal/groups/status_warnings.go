@@ -57,20 +57,16 @@ func (s *Sync) checkRights(ctx context.Context) {
 	}
 }
 
-// Warning is a message about the copying of group offsets that `lockstep status` shows to operators. It has a title besides its text,
-// because status can show several warnings.
-type Warning struct{ Title, Text string }
-
-func textsOf(warnings []Warning) (texts []string) {
+func causesOf(warnings []problem.Problem) (causes []string) {
 	for _, w := range warnings {
-		texts = append(texts, w.Text)
+		causes = append(causes, w.Cause)
 	}
-	return texts
+	return causes
 }
 
 // coverageWarnings returns warnings about groups whose offsets are not copied. It also warns if offsets are copied while some partitions
 // lag, because the applications' output may then be missing. The result denied is true if missing rights are certainly among the causes.
-func (s *Sync) coverageWarnings() (warnings []Warning, denied bool) {
+func (s *Sync) coverageWarnings() (warnings []problem.Problem, denied bool) {
 	var refused, shares []string
 	for name, g := range s.groups {
 		switch g.reason {
@@ -82,25 +78,26 @@ func (s *Sync) coverageWarnings() (warnings []Warning, denied bool) {
 	}
 	if len(refused) > 0 {
 		denied = true
-		warnings = append(warnings, Warning{
-			"groups that Lockstep may not read",
-			fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. "+
+		warnings = append(warnings, problem.Problem{
+			Title: "groups that Lockstep may not read",
+			Cause: fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. "+
 				"Grant it Describe on them, or list them in groups.exclude", quoteSome(refused)),
 		})
 	} else if hidden := s.health.deniedPatterns; len(hidden) > 0 {
 		denied = len(s.plan.watched) == 0
-		warnings = append(warnings, Warning{"groups that Lockstep may not see", hidden.Explain(len(s.plan.watched))})
+		p := hidden.Explain(len(s.plan.watched))
+		warnings = append(warnings, problem.Problem{Title: "groups that Lockstep may not see", Cause: p.Cause + ". " + p.Remedy})
 	}
 	if len(shares) > 0 {
-		warnings = append(warnings, Warning{
-			"share groups without offsets",
-			fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", quoteSome(shares)),
+		warnings = append(warnings, problem.Problem{
+			Title: "share groups without offsets",
+			Cause: fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", quoteSome(shares)),
 		})
 	}
 	if keys := s.exemptBehind(); len(keys) > 0 {
-		warnings = append(warnings, Warning{
-			"group offsets ahead of other partitions",
-			fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. "+
+		warnings = append(warnings, problem.Problem{
+			Title: "group offsets ahead of other partitions",
+			Cause: fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. "+
 				"After a failover now, an application may not write again what is missing there", quoteSomeKeys(keys)),
 		})
 	}
@@ -122,19 +119,22 @@ func (s *Sync) exemptBehind() []partkey.Key {
 
 // updateHealth recomputes s.health and the warnings that status shows.
 func (s *Sync) updateHealth() {
-	var warnings []Warning
+	var warnings []problem.Problem
 	var denied bool
 	var blockedFor time.Duration
 	if s.barrier.running {
 		warnings, denied = s.coverageWarnings()
 	}
 	if denied && !s.health.denied {
-		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0].Text)
+		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0].Cause)
 	}
 	if rounds := s.barrier.rounds; len(rounds) > 0 && s.feed.wanted.Load() {
 		blockedFor = s.now().Sub(rounds[0].since)
 		if blockedFor >= blockedWarnAfter && len(rounds[0].required) > 0 {
-			warnings = append(warnings, Warning{"group offsets held back", s.blockedWarning(rounds[0].required, blockedFor)})
+			warnings = append(warnings, problem.Problem{
+				Title: "group offsets held back",
+				Cause: s.blockedWarning(rounds[0].required, blockedFor),
+			})
 		}
 	}
 	pending := map[string]bool{}
@@ -149,9 +149,9 @@ func (s *Sync) updateHealth() {
 		}
 	}
 	if len(pending) > 0 {
-		warnings = append(warnings, Warning{
-			"groups without their last offsets",
-			problem.Say("groups %s have not got their last offsets from the source yet: %s says why",
+		warnings = append(warnings, problem.Problem{
+			Title: "groups without their last offsets",
+			Cause: problem.Say("groups %s have not got their last offsets from the source yet: %s says why",
 				quoteSome(slices.Collect(maps.Keys(pending))), problem.Run("describe --groups")).Words,
 		})
 	}
@@ -160,7 +160,7 @@ func (s *Sync) updateHealth() {
 	s.health.blockedFor = blockedFor
 	s.health.pendingGroups = len(pending)
 	if denied {
-		s.health.deniedWhy = warnings[0].Text
+		s.health.deniedWhy = warnings[0].Cause
 	}
 	s.mu.Unlock()
 	s.o.Warn(warnings)

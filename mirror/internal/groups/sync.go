@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
@@ -63,8 +64,8 @@ type Options struct {
 	// FailedBack queries the source for the partitions that a failback may have truncated there. These are the partitions of MirroredBack,
 	// except those that a planned switch has moved. A planned switch copies all records first, so it leaves nothing to truncate.
 	FailedBack func(context.Context) (func(partkey.Key) bool, error)
-	// Warn replaces the warnings that status shows.
-	Warn func([]Warning)
+	// Warn replaces the warnings that status shows. Each has only a Title and a Cause, and the Cause includes any advice.
+	Warn func([]problem.Problem)
 	// Fenced reports whether a switch currently keeps clients from committing on a source that is still running.
 	Fenced func() bool
 	// MovedGroups returns the sorted names of the groups that another mirror's switch has moved away from the source. It includes the

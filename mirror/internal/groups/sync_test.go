@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
@@ -88,7 +89,7 @@ func (r *groupRig) restart() {
 		SourceID: func() string { return "" },
 		Owns:     func(partkey.Key, bool) bool { return true },
 		Progress: func() map[partkey.Key]CopyProgress { return maps.Clone(r.reach) },
-		Warn:     func(w []Warning) { r.warnings = strings.Join(textsOf(w), "\n") },
+		Warn:     func(w []problem.Problem) { r.warnings = strings.Join(causesOf(w), "\n") },
 		Partitions: func() map[partkey.Key]PartitionView {
 			r.s.mu.Lock() // a leaf: the real one takes locks of partitions and owners
 			defer r.s.mu.Unlock()

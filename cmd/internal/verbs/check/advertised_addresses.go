@@ -41,9 +41,10 @@ func (k *checker) checkAdvertised(ctx context.Context, dst *checkedCluster, sour
 		addresses := advertisedAddresses(l, dst, src)
 		if closed, err := findUnreachable(ctx, addresses); err != nil {
 			k.add(Warn, where, what,
-				"clients are sent to %v, which this machine can't reach (%v). If they can't either, they can't use the brokers there. "+
-					"Let the load balancer, firewalls and DNS pass each address on, "+
-					"and restart the instances if the file's listeners have changed", closed, err)
+				"clients are sent to %v, which this machine can't reach (%v). If they can't either, they can't use the brokers there",
+				closed, err).
+				adviseWith(afterFullStop, "Let the load balancer, firewalls and DNS pass each address on, "+
+					"and restart the instances if the file's listeners have changed")
 		} else {
 			k.add(OK, where, what, "this machine can connect to what clients are told for %s", plural.Of(len(addresses), "broker"))
 		}

@@ -38,21 +38,19 @@ const (
 	Fail Level = "FAIL"
 )
 
-// Finding is the result of one of the checks that `lockstep check` makes, and is one line of the command's output. It has a severity, and
-// says what was checked and what was found.
+// Finding is one line of the output of `lockstep check`, and that line's JSON form. It has a severity, and says what was checked and what
+// was found. The checks describe what they find as a [problem.Problem], and only [result.finding] builds a Finding from that.
 type Finding struct {
 	Level  Level  `json:"level"`
 	Where  string `json:"where"` // what the finding is about, such as "destination" or the name of a cluster or a mirror
 	What   string `json:"what"`
-	Detail string `json:"detail"`
-	Brief  string `json:"-"` // Brief is the same text as Detail, except that each long list of names is cut off after a few names.
+	Detail string `json:"detail"` // the cause, followed by the remedy
+	Brief  string `json:"-"`      // Brief is the same text as Detail, except that each long list of names is cut off after a few names.
 	// Unknown is set if the check could not determine something that could stop clients. It names that thing in a few words that complete
 	// the sentence "it is not known …", as in [problem.Problem].
 	Unknown string `json:"-"`
 	// Commands lists the commands that the text in Detail suggests.
 	Commands problem.Commands `json:"commands,omitempty"`
-	// urgent is set if the problem would prevent a switch.
-	urgent bool
 }
 
 // Failed reports whether any finding has the level Fail.
@@ -71,11 +69,11 @@ const (
 	maxBriefNames  = 5
 )
 
-// checker runs the checks of `lockstep check` for mirroring into one destination cluster, and collects their findings.
+// checker runs the checks of `lockstep check` for mirroring into one destination cluster, and collects their results.
 type checker struct {
-	c        *config.Config
-	findings []Finding
-	load     totalLoad
+	c       *config.Config
+	results []*result
+	load    totalLoad
 	// cleanerRefusal is the error with which the destination refused to disable log cleaning for the check's temporary topic, or nil.
 	cleanerRefusal   error
 	lostLedgerTopics []string           // topics that were mirrored under a ledger that is now lost
@@ -93,7 +91,7 @@ type checker struct {
 // Run checks all the clusters that it can reach, and returns the findings. It stops early only when ctx ends.
 func Run(ctx context.Context, c *config.Config) []Finding {
 	if c.TwoWay() {
-		return urgentFirst(runBothDirections(ctx, c))
+		return findingsOf(runBothDirections(ctx, c))
 	}
 	k := checkerInto(c, 1)
 	dst := k.checkDestination(ctx)
@@ -109,15 +107,7 @@ func Run(ctx context.Context, c *config.Config) []Finding {
 	}
 	k.checkAdvertised(ctx, dst, sources)
 	k.reportCost(cost.Measured())
-	return urgentFirst(k.findings)
-}
-
-// urgentFirst moves the warnings that would prevent a switch to the start of the list, because the short output shows only the first few
-// warnings.
-func urgentFirst(all []Finding) []Finding {
-	rank := map[bool]int{false: 1}
-	slices.SortStableFunc(all, func(a, b Finding) int { return rank[a.urgent] - rank[b.urgent] })
-	return all
+	return findingsOf(k.results)
 }
 
 // checkOwnTopics checks the ledger and the spool, which are the topics that Lockstep keeps for itself on a destination.
@@ -127,22 +117,6 @@ func (k *checker) checkOwnTopics(ctx context.Context, dst *checkedCluster) {
 		k.checkLedgerRights(ctx, dst)
 		k.checkSpoolRights(ctx, dst)
 	}
-}
-
-func (k *checker) add(l Level, where, what, format string, args ...any) {
-	short := slices.Clone(args)
-	for i, arg := range args {
-		if names, ok := arg.([]string); ok && len(names) > maxBriefNames {
-			short[i] = "[" + problem.ListFirst(names, maxBriefNames) + "]"
-		}
-	}
-	detail := k.formatWithNames(format, args)
-	brief := k.formatWithNames(format, short)
-	w := k.addClusterFlag(where)
-	k.findings = append(k.findings, Finding{
-		Level: l, Where: where, What: what, Commands: w.Commands(detail.Commands),
-		Detail: w.Text(detail.Words, detail.Commands...), Brief: w.Text(brief.Words, brief.Commands...),
-	})
 }
 
 // addClusterFlag returns a [problem.Wording] that adds --cluster to the `lockstep ledger` commands that a finding suggests. If two clusters
@@ -159,13 +133,6 @@ func (k *checker) addClusterFlag(where string) problem.Wording {
 		}
 		return c
 	}}
-}
-
-// addUnknown adds a warning about something that the check could not determine. The first argument names that thing in a few words, and may
-// be empty. These words appear in the first line of the output, even when the check passes.
-func (k *checker) addUnknown(unknown, where, what, format string, args ...any) {
-	k.add(Warn, where, what, format, args...)
-	k.findings[len(k.findings)-1].Unknown = k.formatWithNames("%v", []any{errors.New(unknown)}).Words
 }
 
 // checkedCluster is a Kafka cluster to which `lockstep check` has connected, either a source or the destination. It holds the client and
@@ -195,9 +162,9 @@ func (s *checkedCluster) loadLedger(ctx context.Context) (*ledger.View, error) {
 
 // connect connects to a cluster and reports its id and brokers. It returns nil if that fails.
 func (k *checker) connect(ctx context.Context, where string, bootstrap []string, opts []kgo.Opt) *checkedCluster {
-	cl, meta, err := Reach(ctx, opts)
+	cl, meta, err := reach(ctx, opts)
 	if err != nil {
-		k.add(Fail, where, "reach", "%v can't be used: %v", bootstrap, err)
+		k.add(Fail, where, "reach", "%v can't be used: %v", bootstrap, err).adviseOnConnection(err)
 		return nil
 	}
 	s := &checkedCluster{cl: cl, adm: kadm.NewClient(cl), meta: meta, where: where, opts: opts}
@@ -205,32 +172,36 @@ func (k *checker) connect(ctx context.Context, where string, bootstrap []string,
 	return s
 }
 
-// withRemedy adds a remedy to the errors that common mistakes cause.
-func withRemedy(err error) error {
+// connectionRemedy returns the remedy for an error that a common mistake causes when connecting to a broker, and how to append that remedy
+// to the error's message. For any other error, both results are empty.
+func connectionRemedy(err error) (punctuation, string) {
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%w (no answer in %s: is the address right, does the port speak TLS, is a firewall between?)",
-			err, connectTimeout)
+		return inParentheses, fmt.Sprintf("no answer in %s: is the address right, does the port speak TLS, is a firewall between?",
+			connectTimeout)
 	}
 	if errors.Is(err, kconn.ErrClosed) {
-		return err
+		return "", ""
 	}
 	if errors.Is(err, io.EOF) {
-		return fmt.Errorf("%w (the broker closed the connection: are the credentials right, does the port speak TLS?)", err)
+		return inParentheses, "the broker closed the connection: are the credentials right, does the port speak TLS?"
 	}
 	if errors.Is(err, kerr.IllegalSaslState) {
-		return fmt.Errorf("%w (that port takes no SASL login: remove sasl, or name a port that does)", err)
+		return inParentheses, "that port takes no SASL login: remove sasl, or name a port that does"
 	}
 	switch kconn.Name(err) {
 	case "certificate":
-		return fmt.Errorf("%w: set tls.ca_file to what signed the broker's certificate, or tls.server_name to a name in it; "+
-			"if your clients check no names, set tls.skip_host_name_check", err)
+		return afterColon, "set tls.ca_file to what signed the broker's certificate, or tls.server_name to a name in it; " +
+			"if your clients check no names, set tls.skip_host_name_check"
 	case "credentials":
-		return fmt.Errorf("%w: correct the credentials under sasl", err)
+		return afterColon, "correct the credentials under sasl"
 	case "refused":
-		return fmt.Errorf("%w: nothing listens there", err)
+		return afterColon, "nothing listens there"
 	}
-	return err
+	return "", ""
 }
+
+// adviseOnConnection sets the remedy for a failed connection to a broker, if there is one for err.
+func (r *result) adviseOnConnection(err error) { r.punctuation, r.Remedy = connectionRemedy(err) }
 
 func (k *checker) checkDestination(ctx context.Context) *checkedCluster {
 	where := k.name
@@ -280,7 +251,8 @@ func (k *checker) checkMirror(ctx context.Context, m *config.Mirror, dst *checke
 	k.checkVersions(ctx, src, sourceAPIs)
 	k.checkClientIdentities(ctx, src, m)
 	if dst != nil && dst.meta.Cluster == src.meta.Cluster {
-		k.add(Fail, m.Name, "loop", "source and destination are the same cluster (%s): correct source.bootstrap", src.meta.Cluster)
+		k.add(Fail, m.Name, "loop", "source and destination are the same cluster (%s)", src.meta.Cluster).
+			advise("correct source.bootstrap")
 		return nil
 	}
 	k.compareClusters(ctx, m, filter, src, dst)

@@ -71,9 +71,9 @@ func (k *checker) readOffer(
 ) needs.Offer {
 	unknown := func(what string, err error) {
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
-			err = errors.New("the brokers hide that from Lockstep's user: " + both.GrantSettings(role))
-		}
-		if err != nil {
+			k.addUnknown(what, both.Config.Name, needs.GateSettings, "it is not known "+what+": the brokers hide that from Lockstep's user").
+				advise("%s", k.withNames(both.GrantSettings(role)))
+		} else if err != nil {
 			k.addUnknown(what, both.Config.Name, needs.GateSettings, "it is not known "+what+": %v", err)
 		}
 	}

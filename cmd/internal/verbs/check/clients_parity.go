@@ -2,7 +2,6 @@ package check
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -87,12 +86,13 @@ func (k *checker) compareQuotasAndPrincipals(ctx context.Context, c parity.Clust
 
 func (k *checker) addComparison(mirror, what string, r needs.Comparison, err error) {
 	for _, p := range r.Found {
-		k.addUnknown(p.Unknown, mirror, what, "%v", problem.Errorf("%s: %s", p.Cause, problem.Text{Words: p.Remedy, Commands: p.Named}))
-		k.findings[len(k.findings)-1].urgent = p.Blocks
+		found := k.addUnknown(p.Unknown, mirror, what, "%s", k.withNames(p.Cause))
+		found.advise("%s", problem.Text{Words: p.Remedy, Commands: p.Named})
+		found.urgent = p.Blocks
 	}
 	if err != nil {
 		k.addUnknown("how the clusters' "+what+" compare", mirror, what, "they can't be compared: %v", err)
 	} else if len(r.Found) == 0 {
-		k.add(OK, mirror, what, "%v", errors.New(r.OKText))
+		k.add(OK, mirror, what, "%s", k.withNames(r.OKText))
 	}
 }

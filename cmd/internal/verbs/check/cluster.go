@@ -41,8 +41,8 @@ func (k *checker) checkVersions(ctx context.Context, s *checkedCluster, needs []
 	for _, b := range s.meta.Brokers {
 		v, err := brokerprobe.VersionsOf(ctx, s.cl.Broker(int(b.NodeID)))
 		if err != nil {
-			k.add(Fail, s.where, "broker", "broker %d at %s:%d can't be used, though it is advertised: %v",
-				b.NodeID, b.Host, b.Port, withRemedy(err))
+			k.add(Fail, s.where, "broker", "broker %d at %s:%d can't be used, though it is advertised: %v", b.NodeID, b.Host, b.Port, err).
+				adviseOnConnection(err)
 			continue
 		}
 		guesses[v.VersionGuess()] = append(guesses[v.VersionGuess()], b.NodeID)
@@ -68,9 +68,8 @@ func (k *checker) checkBrokerPorts(s *checkedCluster) {
 		l := &k.c.Listeners[i]
 		for _, b := range s.meta.Brokers {
 			if _, ok := l.BrokerPorts.Port(b.NodeID); !ok && l.SNI == (config.SNI{}) {
-				k.add(Fail, s.where, "ports",
-					"listeners[%d].broker_ports %s has no port for broker id %d: "+
-						"widen the range, also at the load balancer and in firewalls", i, l.BrokerPorts, b.NodeID)
+				k.add(Fail, s.where, "ports", "listeners[%d].broker_ports %s has no port for broker id %d", i, l.BrokerPorts, b.NodeID).
+					advise("widen the range, also at the load balancer and in firewalls")
 			}
 		}
 	}
@@ -87,8 +86,8 @@ func (k *checker) checkSessionTimeout(ctx context.Context, s *checkedCluster) {
 	for _, name := range slices.Sorted(maps.Keys(brokers)) {
 		for key, sign := range map[string]int64{"group.min.session.timeout.ms": 1, "group.max.session.timeout.ms": -1} {
 			if v := brokers[name].Int(key); v >= 0 && sign*want < sign*v {
-				k.add(Fail, s.where, "session timeout", "instance.session_timeout is %d ms, broker %s has %s=%d: change one of them",
-					want, name, key, v)
+				k.add(Fail, s.where, "session timeout", "instance.session_timeout is %d ms, broker %s has %s=%d", want, name, key, v).
+					advise("change one of them")
 			}
 		}
 	}
@@ -117,7 +116,8 @@ func (k *checker) checkClusterRights(ctx context.Context, s *checkedCluster) {
 	case err != nil:
 		k.add(Warn, s.where, "rights", "can't be asked for: %v", err)
 	case len(lacking) > 0:
-		k.add(Warn, s.where, "rights", "the user lacks %s: add the ACLs, or create the topics by hand", strings.Join(lacking, ", "))
+		k.add(Warn, s.where, "rights", "the user lacks %s", strings.Join(lacking, ", ")).
+			advise("add the ACLs, or create the topics by hand")
 	case len(want) > 0:
 		k.add(OK, s.where, "rights", "topics can be created")
 	}

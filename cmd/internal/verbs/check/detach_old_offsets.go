@@ -58,13 +58,13 @@ func (k *checker) checkOldOffsets(mirror string, view *ledger.View, selected kad
 	if len(lost) > 0 {
 		k.add(Warn, mirror, what,
 			"at the brokers they are not kept for %d of %s (%s). "+
-				"Compacted topics keep none, nor do those with transactions, with room for holes or without a fill. "+
-				"A detach adjusts groups; for offsets that are stored elsewhere, see docs/how-to/detach.md",
-			len(lost), plural.Of(len(selected), "topic"), some(lost))
+				"Compacted topics keep none, nor do those with transactions, with room for holes or without a fill",
+			len(lost), plural.Of(len(selected), "topic"), some(lost)).
+			adviseWith(afterFullStop, "A detach adjusts groups; for offsets that are stored elsewhere, see docs/how-to/detach.md")
 	}
 	if len(shifted) > 0 {
-		k.add(Warn, mirror, what, "at the brokers they have shifted in %s (%s): before the failover, %s brings them back",
-			plural.Of(len(shifted), "topic"), some(shifted), problem.Run("recopy --mirror", mirror, "--shifted"))
+		k.add(Warn, mirror, what, "at the brokers they have shifted in %s (%s)", plural.Of(len(shifted), "topic"), some(shifted)).
+			advise("before the failover, %s brings them back", problem.Run("recopy --mirror", mirror, "--shifted"))
 	}
 	if len(kept) > 0 {
 		k.add(OK, mirror, what, "at the brokers they are kept for %s: %s", plural.Of(len(kept), "topic"), strings.Join(kept, ", "))

@@ -54,8 +54,9 @@ func (k *checker) checkSameOffsets(
 		unfilled = slices.DeleteFunc(unfilled, func(topic string) bool { return slices.Contains(compacted, topic) })
 	}
 	if len(unfilled) > 0 {
-		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: %s mirrors it again",
-			plural.Of(len(unfilled), "topic"), unfilled[0], problem.Run("recopy --topic", unfilled[0]))
+		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s",
+			plural.Of(len(unfilled), "topic"), unfilled[0]).
+			advise("%s mirrors it again", problem.Run("recopy --topic", unfilled[0]))
 	}
 	if err == nil && len(toFill) == 0 {
 		k.add(OK, m.Name, what, "no partition is left to fill")
@@ -90,8 +91,9 @@ func (k *checker) checkSameOffsets(
 	// Other checks report a broker that doesn't respond.
 	if denied, _ := fill.Undeletable(ctx, dst.cl.Broker(int(dst.meta.Brokers[0].NodeID)), filled.Topics()); len(denied) > 0 {
 		k.add(Fail, m.Name, "rights",
-			"the user lacks DELETE on %s of the destination, such as %s, and same_offsets has to delete its filler there: add the ACLs",
-			plural.Of(len(denied), "topic"), slices.Min(denied))
+			"the user lacks DELETE on %s of the destination, such as %s, and same_offsets has to delete its filler there",
+			plural.Of(len(denied), "topic"), slices.Min(denied)).
+			advise("add the ACLs")
 	}
 	pace, basis := estimateFillPace(ctx, m, dst, fills, total)
 	room := ""

@@ -70,16 +70,16 @@ func (k *checker) checkNonEmptyTopics(
 		toTruncate += only
 	}
 	if len(foreign) > 0 {
-		k.add(Fail, m.Name, "destination topics",
-			"%v hold records of another origin: they will be left alone; rename or delete them, or exclude them", foreign)
+		k.add(Fail, m.Name, "destination topics", "%v hold records of another origin: they will be left alone", foreign).
+			adviseWith(afterSemicolon, "rename or delete them, or exclude them")
 	}
 	if len(shared)+len(mirroredToSource) == 0 {
 		return
 	}
 	if !k.c.TwoWay() && !isBehindLockstep(ctx, src) {
-		k.add(Fail, m.Name, "destination topics",
-			"%v were mirrored by the source from here, and it is read without its Lockstep: set source.bootstrap to the addresses of that proxy",
-			slices.Concat(shared, mirroredToSource))
+		k.add(Fail, m.Name, "destination topics", "%v were mirrored by the source from here, and it is read without its Lockstep",
+			slices.Concat(shared, mirroredToSource)).
+			advise("set source.bootstrap to the addresses of that proxy")
 		return
 	}
 	if len(mirroredToSource) > 0 {
@@ -94,8 +94,8 @@ func (k *checker) checkNonEmptyTopics(
 		k.add(OK, m.Name, "destination topics", what, shared)
 		return
 	}
-	k.add(Warn, m.Name, "destination topics", what+". That hides %s that only this side has; lockstep diverged can still export them",
-		shared, plural.Of(toTruncate, "offset"))
+	k.add(Warn, m.Name, "destination topics", what+". That hides %s that only this side has", shared, plural.Of(toTruncate, "offset")).
+		adviseWith(afterSemicolon, "lockstep diverged can still export them")
 }
 
 // mirrorsFrom reports whether a partition of the source is itself being mirrored from the cluster with the given id. p is the partition's

@@ -58,17 +58,19 @@ func (k *checker) checkGroups(ctx context.Context, m *config.Mirror, src, dst *c
 	case err != nil:
 		const what = "whether the source's user may describe groups"
 		k.addUnknown(what, m.Name, "groups", "it is not known "+what+": %v", err)
-	case len(hidden) > 0 && all == 0:
-		k.add(Fail, m.Name, "groups", "%s", hidden.Explain(all))
 	case len(hidden) > 0:
-		k.add(Warn, m.Name, "groups", "%s", hidden.Explain(all))
+		level := Warn
+		if all == 0 {
+			level = Fail
+		}
+		p := hidden.Explain(all)
+		k.add(level, m.Name, "groups", "%s", p.Cause).adviseWith(afterFullStop, "%s", p.Remedy)
 	default:
 		k.add(OK, m.Name, "groups", "consumer groups of the source that match: %d", all)
 	}
 	if all > groupsPolledPerSecond && errors.Is(grouprights.MayFollow(ctx, src.cl), kerr.TopicAuthorizationFailed) {
-		k.add(Warn, m.Name, "groups",
-			"%d groups are polled in turn, so their offsets may follow by more than a second: grant the source's user Read on topic %s",
-			all, grouprights.OffsetsTopic)
+		k.add(Warn, m.Name, "groups", "%d groups are polled in turn, so their offsets may follow by more than a second", all).
+			advise("grant the source's user Read on topic %s", grouprights.OffsetsTopic)
 	}
 }
 
@@ -103,7 +105,7 @@ func (k *checker) reportDeniedGroups(m *config.Mirror, names []string, right, wh
 		}
 	}
 	if len(which) > 0 {
-		k.add(Fail, m.Name, "rights", "the user lacks %s on consumer groups %v of the "+where+
-			": add the ACLs, or exclude them with groups.exclude", right, which[:min(len(which), 20)])
+		k.add(Fail, m.Name, "rights", "the user lacks %s on consumer groups %v of the "+where, right, which[:min(len(which), 20)]).
+			advise("add the ACLs, or exclude them with groups.exclude")
 	}
 }

@@ -22,8 +22,8 @@ func (k *checker) checkLostLedger(ctx context.Context, s *checkedCluster) {
 			"it is unknown whether an earlier ledger has left topics behind, and a first start waits until it knows: %v", err)
 	}
 	if len(k.lostLedgerTopics) > 0 {
-		k.add(Fail, s.where, "lost ledger", "%v were mirrored here, and the ledger that knew their offsets is lost. "+
-			"Keep them, because they may hold the only copy of their records: "+
-			"import an export of the ledger, or run %s", k.lostLedgerTopics, problem.Run("ledger rebuild"))
+		k.add(Fail, s.where, "lost ledger", "%v were mirrored here, and the ledger that knew their offsets is lost", k.lostLedgerTopics).
+			adviseWith(afterFullStop, "Keep them, because they may hold the only copy of their records: "+
+				"import an export of the ledger, or run %s", problem.Run("ledger rebuild"))
 	}
 }

@@ -22,16 +22,16 @@ func (k *checker) checkLedgerName(ctx context.Context, s *checkedCluster, at led
 	switch {
 	case at.Name != ledger.FormerTopic:
 		if former := ledger.DescribeTopic(ctx, s.adm, ledger.FormerTopic, at.Replicas); s.atLeastKafka44 && former.Err == nil && !former.IsInternal {
-			k.add(Warn, s.where, "ledger's name",
-				"an empty topic keeps earlier releases of Lockstep away from the name %s, %s: "+
-					"delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
+			k.add(Warn, s.where, "ledger's name", "an empty topic keeps earlier releases of Lockstep away from the name %s, %s",
+				former.Name, why).
+				advise("delete that topic just before you upgrade the brokers beyond Kafka 4.4")
 		}
 	case at.Err == nil:
-		k.add(Warn, s.where, "ledger's name", "it is %s, %s: run %s before you upgrade the brokers beyond Kafka 4.4",
-			at.Name, why, problem.Run("ledger move"))
+		k.add(Warn, s.where, "ledger's name", "it is %s, %s", at.Name, why).
+			advise("run %s before you upgrade the brokers beyond Kafka 4.4", problem.Run("ledger move"))
 	default:
-		k.add(Warn, s.where, "ledger's name", "it will be %s, %s, because the user lacks %s: grant that before the first start",
-			at.Name, why, rights.Ledger())
+		k.add(Warn, s.where, "ledger's name", "it will be %s, %s, because the user lacks %s", at.Name, why, rights.Ledger()).
+			advise("grant that before the first start")
 	}
 
 	const harm = "so topics that have failed over could not be rebuilt if the ledger were lost"

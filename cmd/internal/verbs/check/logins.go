@@ -64,18 +64,18 @@ func (k *checker) checkLogins(ctx context.Context, c *config.Config, clusters [2
 // has been observed to use the login. For any other login, checkLogins had to guess which SASL mechanism the client uses, so a refusal is
 // only a warning.
 func (k *checker) reportLogins(results *needs.LoginReport, side epoch.Side, name string) {
-	report := func(fails bool, state needs.State, explain func(string) (string, string)) {
+	report := func(fails bool, state needs.State, explain func(string) problem.Problem) {
 		level := Warn
-		p := problem.Problem{}
-		p.Cause, p.Remedy = explain("cluster " + name)
+		p := explain("cluster " + name)
 		if fails {
 			level = Fail
 		} else if state == needs.Pending {
 			p.Remedy = "Check again when the brokers answer."
 		}
-		k.add(level, name, "logins", "%v", problem.Errorf("on this machine, %s: %s", p.Cause, p.ToDo()))
+		r := k.add(level, name, "logins", "on this machine, %s", k.withNames(p.Cause))
+		r.advise("%s", p.ToDo())
 		if state != needs.Failed {
-			k.findings[len(k.findings)-1].Unknown = "whether cluster " + name + " accepts all logins"
+			r.Unknown = "whether cluster " + name + " accepts all logins"
 		}
 	}
 	for _, p := range results.Ports {

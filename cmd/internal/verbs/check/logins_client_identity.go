@@ -47,26 +47,32 @@ func (k *checker) checkClientIdentities(ctx context.Context, s *checkedCluster, 
 		case !settings.Enabled || l.At[cluster.Name].Plaintext:
 			k.add(Warn, s.where, "identity", "%s has no effect at these brokers, because they are reached without TLS", key)
 		default:
-			level, text := tryIdentity(ctx, s, settings, l.At[cluster.Name].Port, issuer)
-			k.add(level, s.where, "identity", "%s: %s", key, text)
+			k.tryIdentity(ctx, s, key, settings, l.At[cluster.Name].Port, issuer)
 		}
 	}
 }
 
 // tryIdentity tests whether the brokers accept the certificates that a listener issues for its clients. It issues a certificate for a
 // made-up client, and connects to each broker with it. If port is 0, tryIdentity connects to the brokers' ports that Lockstep itself uses.
-func tryIdentity(ctx context.Context, s *checkedCluster, settings config.TLS, port int, issuer *tlsconf.Issuer) (Level, string) {
+// key is the listener's configuration key, with which each message begins.
+func (k *checker) tryIdentity(ctx context.Context, s *checkedCluster, key string, settings config.TLS, port int, issuer *tlsconf.Issuer) {
+	report := func(l Level, format string, args ...any) *result {
+		return k.add(l, s.where, "identity", "%s: %s", key, fmt.Sprintf(format, args...))
+	}
 	files, err := settings.WithCertificate(config.BrokerCertificate{}).Client(s.where)
 	if err != nil {
-		return Fail, err.Error()
+		report(Fail, "%v", err)
+		return
 	}
 	nobody, err := usercheck.PlaceholderCertificate()
 	if err != nil {
-		return Fail, err.Error()
+		report(Fail, "%v", err)
+		return
 	}
 	cert, err := issuer.Issue(nobody)
 	if err != nil {
-		return Fail, err.Error()
+		report(Fail, "%v", err)
+		return
 	}
 	for _, b := range s.meta.Brokers {
 		asked := false
@@ -81,20 +87,24 @@ func tryIdentity(ctx context.Context, s *checkedCluster, settings config.TLS, po
 		c, err := dialer.Init().Dial(ctx, net.JoinHostPort(b.Host, strconv.Itoa(cmp.Or(port, int(b.Port)))))
 		switch {
 		case err != nil && asked:
-			return Fail, fmt.Sprintf("broker %d does not accept its certificates: "+
-				"add ca_cert_file to the brokers' truststore, and compare the clocks (%v)", b.NodeID, err)
+			report(Fail, "broker %d does not accept its certificates", b.NodeID).
+				advise("add ca_cert_file to the brokers' truststore, and compare the clocks (%s)", err.Error())
+			return
 		case err != nil:
-			return Fail, fmt.Sprintf("it could not be tried at broker %d: %v", b.NodeID, withRemedy(err))
+			report(Fail, "it could not be tried at broker %d: %v", b.NodeID, err).adviseOnConnection(err)
+			return
 		}
 		_ = c.Close() // the connection has succeeded, so an error doesn't matter
 		if !asked {
-			return Warn, fmt.Sprintf("broker %d asks for no certificate, so clients without SASL are anonymous there: "+
-				"set its ssl.client.auth to required", b.NodeID)
+			report(Warn, "broker %d asks for no certificate, so clients without SASL are anonymous there", b.NodeID).
+				advise("set its ssl.client.auth to required")
+			return
 		}
 	}
 	if ends := issuer.Expires(); time.Until(ends) < expiryNotice {
-		return Warn, fmt.Sprintf("the brokers accept its certificates, but its authority expires at %s: replace ca_cert_file",
-			ends.Format(time.RFC3339))
+		report(Warn, "the brokers accept its certificates, but its authority expires at %s", ends.Format(time.RFC3339)).
+			advise("replace ca_cert_file")
+		return
 	}
-	return OK, "the brokers accept its certificates"
+	report(OK, "the brokers accept its certificates")
 }

@@ -38,7 +38,7 @@ func Offline(c *config.Config) []Finding {
 		into := checkerInto(c, i)
 		_, _, err := brokerlogin.Destination(network.OS{}, into.c.Destination)
 		into.warnIfUnloadable(into.name, err)
-		k.findings = append(k.findings, into.findings...)
+		k.results = append(k.results, into.results...)
 	}
 	if !c.TwoWay() { // With mirroring in both directions, the loop above has already checked both clusters.
 		for i := range c.Mirrors {
@@ -50,7 +50,7 @@ func Offline(c *config.Config) []Finding {
 	k.warnIfUnloadable("users_file", err)
 	k.warnIfUnloadable("admin", admin.CheckTokens(c.Admin.TokenFile, c.Admin.ReadTokenFile))
 	k.checkSettings()
-	return k.findings
+	return findingsOf(k.results)
 }
 
 // loadBrokerCertificate loads a listener's broker_certificate for each cluster that the listener leads to, and returns the first error.
@@ -89,7 +89,8 @@ var repeatsOrClass = regexp.MustCompile(`\{\d+,\d*\}|\[[^]]*\]`)
 func (k *checker) checkCommas(m *config.Mirror) {
 	for _, x := range slices.Concat(m.Topics.Include, m.Topics.Exclude) {
 		if strings.Contains(repeatsOrClass.ReplaceAllString(x, ""), ",") {
-			k.add(Warn, m.Name, "topics", "%q has a comma, which no topic's name has: make each topic an entry of its own in the list", x)
+			k.add(Warn, m.Name, "topics", "%q has a comma, which no topic's name has", x).
+				advise("make each topic an entry of its own in the list")
 		}
 	}
 }
@@ -121,7 +122,8 @@ func (k *checker) checkAdminPorts() {
 			}
 			// The same port can be opened on two different addresses, unless one of them is a wildcard such as 0.0.0.0.
 			if x.host == o.host || everywhere(x.host) || everywhere(o.host) {
-				k.add(Fail, "file", x.key, "%s has port %d too, so Lockstep would not start: choose another", o.key, n)
+				k.add(Fail, "file", x.key, "%s has port %d too, so Lockstep would not start", o.key, n).
+					advise("choose another")
 			}
 		}
 		all = append(all, x)
@@ -136,8 +138,8 @@ func (k *checker) checkSettings() {
 		if m := &k.c.Mirrors[i]; k.c.Instance.ID == "" && m.UncleanLeaderElection {
 			k.add(Warn, m.Name, "instance.id",
 				"it is not set, and unclean_leader_election is on: after an instance is killed, "+
-					"failbacks and recoveries wait for its old name until you run %s. Set a name that outlives a restart",
-				problem.Run("forget"))
+					"failbacks and recoveries wait for its old name until you run %s", problem.Run("forget")).
+				adviseWith(afterFullStop, "Set a name that outlives a restart")
 		}
 	}
 	if len(k.c.Mirrors) == 0 {

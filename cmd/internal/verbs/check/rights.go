@@ -16,6 +16,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
+// errLedgerReplicas means that too few brokers are up for the replicas of the ledger's topic.
+var errLedgerReplicas = errors.New("it can't be created")
+
 // checkLedgerRights tests the rights that Lockstep needs for the ledger and for the instances' consumer group. The only side effect is that
 // a new cluster creates its internal topics, as it would for any client.
 func (k *checker) checkLedgerRights(ctx context.Context, s *checkedCluster) {
@@ -37,6 +40,10 @@ func (k *checker) checkLedgerRights(ctx context.Context, s *checkedCluster) {
 		case errors.Is(err, kerr.GroupAuthorizationFailed), errors.Is(err, kerr.TransactionalIDAuthorizationFailed),
 			errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):
 			k.add(Fail, s.where, "rights", "nothing can be mirrored: the user needs %s: %v", try.right, err)
+			bad = true
+		case errors.Is(err, errLedgerReplicas):
+			k.add(Fail, s.where, "ledger", "nothing can be mirrored: %s: %v", try.what, err).
+				advise("bring the brokers up, or set destination.ledger_replication_factor")
 			bad = true
 		default:
 			k.add(Fail, s.where, "ledger", "nothing can be mirrored: %s: %v", try.what, err)
@@ -76,8 +83,9 @@ func (k *checker) checkSpoolRights(ctx context.Context, s *checkedCluster) {
 	}
 	if len(lacks) > 0 {
 		k.add(Warn, s.where, "spool",
-			"the user lacks %s on topics with the prefix %s, so a failover may lose records that wait for an open transaction: grant %s",
-			strings.Join(lacks, ", "), prefix, rights.Spool())
+			"the user lacks %s on topics with the prefix %s, so a failover may lose records that wait for an open transaction",
+			strings.Join(lacks, ", "), prefix).
+			advise("grant %s", rights.Spool())
 	}
 }
 
@@ -108,7 +116,7 @@ func (k *checker) checkLedgerTopic(ctx context.Context, s *checkedCluster) error
 		switch {
 		case errors.Is(err, kerr.TopicAlreadyExists):
 		case errors.Is(err, kerr.InvalidReplicationFactor):
-			return fmt.Errorf("it can't be created with %d replicas: %w: bring the brokers up, or set destination.ledger_replication_factor", rf, err)
+			return fmt.Errorf("%w with %d replicas: %w", errLedgerReplicas, rf, err)
 		case err != nil:
 			return fmt.Errorf("create it: %w", err)
 		case rf < 3:
@@ -122,9 +130,8 @@ func (k *checker) checkLedgerTopic(ctx context.Context, s *checkedCluster) error
 	}
 	for _, p := range t.Partitions.Sorted() {
 		if n := len(p.Replicas); n < 3 {
-			k.add(Warn, s.where, "ledger",
-				"the topic %s, without which mirrors are lost, has %d of 3 replicas: raise them with kafka-reassign-partitions.sh",
-				at.Name, n)
+			k.add(Warn, s.where, "ledger", "the topic %s, without which mirrors are lost, has %d of 3 replicas", at.Name, n).
+				advise("raise them with kafka-reassign-partitions.sh")
 			break
 		}
 	}

@@ -44,9 +44,9 @@ func (k *checker) checkDeselected(ctx context.Context, m *config.Mirror, filter 
 		}
 		lastWarned = p.Topic
 		if filter.Excluded(p.Topic) && m.Topics.OnExclude != config.OnExcludeHold {
-			k.add(Warn, m.Name, "selection",
-				"topic %s would be failed over and opened for writes, because topics.exclude matches it: "+
-					"set topics.on_exclude to hold to keep it read-only", p.Topic)
+			k.add(Warn, m.Name, "selection", "topic %s would be failed over and opened for writes, because topics.exclude matches it",
+				p.Topic).
+				advise("set topics.on_exclude to hold to keep it read-only")
 		} else {
 			k.add(Warn, m.Name, "selection", "topic %s is no longer selected: it stands still and stays read-only", p.Topic)
 		}
@@ -87,8 +87,8 @@ func (k *checker) checkUnmatchedIncludes(
 		}
 		if _, err := ask.Topic(ctx, src.cl, name); !errors.Is(err, kerr.TopicAuthorizationFailed) {
 			if selected > 0 { // otherwise the caller reports that no topic is selected
-				k.add(Warn, m.Name, "topics",
-					"%q of topics.include matches no topic of the source: correct it, unless its topics are yet to come", x)
+				k.add(Warn, m.Name, "topics", "%q of topics.include matches no topic of the source", x).
+					advise("correct it, unless its topics are yet to come")
 			}
 			continue
 		}
@@ -98,8 +98,8 @@ func (k *checker) checkUnmatchedIncludes(
 		}
 		found = true
 		k.add(level, m.Name, "rights",
-			"the source shows this user no topic for %q of topics.include, and hides topics that the user may not describe: "+
-				"grant Describe, Read and DescribeConfigs on them", x)
+			"the source shows this user no topic for %q of topics.include, and hides topics that the user may not describe", x).
+			advise("grant Describe, Read and DescribeConfigs on them")
 	}
 	return found
 }

@@ -34,13 +34,14 @@ func (k *checker) checkTCPWindow(ctx context.Context, src, dst *checkedCluster) 
 		}
 		unread = unread || c.Values[tcpwindow.Setting] == ""
 	}
-	const more = "Lockstep makes up for much of that with further connections. "
+	const more = "Lockstep makes up for much of that with further connections"
 	if smallest.Bytes <= tcpwindow.Small {
-		k.add(Warn, src.where, "window", "the TCP window is small for the distance: with TLS, %v. "+more+smallest.Remedy(), smallest)
+		k.add(Warn, src.where, "window", "the TCP window is small for the distance: with TLS, %v. "+more, smallest).
+			adviseWith(afterFullStop, "%s", k.withNames(smallest.Remedy()))
 	} else if unread {
 		smallest.Bytes = tcpwindow.Stock
-		k.add(Warn, src.where, "window", "%s can't be read. With its default and TLS, %v. "+more+smallest.Remedy(),
-			tcpwindow.Setting, smallest)
+		k.add(Warn, src.where, "window", "%s can't be read. With its default and TLS, %v. "+more, tcpwindow.Setting, smallest).
+			adviseWith(afterFullStop, "%s", k.withNames(smallest.Remedy()))
 	}
 }
 

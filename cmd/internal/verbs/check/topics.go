@@ -54,13 +54,14 @@ func (k *checker) checkTopics(
 		}
 		if l := brokerprobe.MissingRights(t, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs); l != "" {
 			bad++
-			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source: add the ACLs", l, name)
+			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source", l, name).
+				advise("add the ACLs")
 			continue
 		}
 		l := brokerprobe.MissingRights(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs)
 		if l != "" && k.c.TwoWay() {
-			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source, so nothing could be mirrored back: add the ACLs",
-				l, name)
+			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source, so nothing could be mirrored back", l, name).
+				advise("add the ACLs")
 		}
 	}
 	slices.Sort(names)
@@ -116,8 +117,8 @@ func (k *checker) checkSourceConfigs(
 		}
 	}
 	if limit := int64(k.c.Limits.MaxFrameBytes); largest > limit {
-		k.add(Fail, m.Name, "limits", "a topic of the source allows batches of %d bytes, limits.max_frame_bytes is %d: raise it",
-			largest, limit)
+		k.add(Fail, m.Name, "limits", "a topic of the source allows batches of %d bytes, limits.max_frame_bytes is %d", largest, limit).
+			advise("raise it")
 	}
 	return rcs, largest
 }
@@ -134,7 +135,8 @@ func (k *checker) checkRequestSize(ctx context.Context, m *config.Mirror, dst *c
 		if n := brokers[name].Int(key); n >= 0 && n < largest+1<<16 {
 			k.add(Fail, m.Name, "limits",
 				"a topic of the source allows batches of %d bytes, "+
-					"broker %s of the destination takes requests up to %d (%s): raise it there", largest, name, n, key)
+					"broker %s of the destination takes requests up to %d (%s)", largest, name, n, key).
+				advise("raise it there")
 			return
 		}
 	}
@@ -161,7 +163,8 @@ func (k *checker) checkExistingTopics(
 		}
 		found = append(found, name)
 		if l := brokerprobe.MissingRights(t, kmsg.ACLOperationWrite, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe); l != "" {
-			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the destination: add the ACLs", l, name)
+			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the destination", l, name).
+				advise("add the ACLs")
 		}
 	}
 	if len(found) == 0 {
@@ -213,8 +216,8 @@ func (k *checker) checkLedgerMirrors(
 		}
 	}
 	if len(other) > 0 {
-		k.add(Fail, m.Name, "ledger",
-			"%v belong to mirror %q in the ledger: was this mirror renamed? Give it that name again, or exclude them", other, name)
+		k.add(Fail, m.Name, "ledger", "%v belong to mirror %q in the ledger: was this mirror renamed", other, name).
+			adviseWith(afterQuestion, "Give it that name again, or exclude them")
 	}
 	k.add(OK, m.Name, "ledger", "%d of %d topics are mirrored already", len(ours), of)
 	return foreign

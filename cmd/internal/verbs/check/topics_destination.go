@@ -84,12 +84,12 @@ func (k *checker) checkPolicies(
 	for _, why := range slices.Sorted(maps.Keys(topics)) {
 		slices.Sort(topics[why])
 		if dispensable[why] {
-			k.add(Warn, m.Name, "destination topics", "%v: %s; allow it there, or name it in configs.exclude", topics[why], why)
+			k.add(Warn, m.Name, "destination topics", "%v: %s", topics[why], why).
+				adviseWith(afterSemicolon, "allow it there, or name it in configs.exclude")
 			continue
 		}
-		k.add(Fail, m.Name, "destination topics",
-			"%v can't be created: %s; the records need that config, so allow it there, change it on the source, or exclude the topics",
-			topics[why], why)
+		k.add(Fail, m.Name, "destination topics", "%v can't be created: %s", topics[why], why).
+			adviseWith(afterSemicolon, "the records need that config, so allow it there, change it on the source, or exclude the topics")
 	}
 	slices.Sort(compacted)
 	if len(compacted) > 0 && brokerprobe.Refused(k.cleanerRefusal) {
@@ -116,8 +116,8 @@ func (k *checker) checkTopicMatches(ctx context.Context, m *config.Mirror, dst *
 	}
 	if dstCount, srcCount := len(have.Partitions), len(source.Partitions); dstCount > srcCount && source.Err == nil {
 		k.add(level, m.Name, "destination topics",
-			"topic %s has %d partitions on the destination but %d on the source, so it can't be mirrored: "+
-				"add partitions on the source, delete the destination's topic, or exclude it", source.Topic, dstCount, srcCount)
+			"topic %s has %d partitions on the destination but %d on the source, so it can't be mirrored", source.Topic, dstCount, srcCount).
+			advise("add partitions on the source, delete the destination's topic, or exclude it")
 	}
 }
 

@@ -37,18 +37,15 @@ func (k *checker) checkUnderscoreTopics(m *config.Mirror, filter *mirror.TopicFi
 		}
 	}
 	if len(excluded) > 0 {
-		k.add(Warn, m.Name, "selection",
-			"%v would stay behind, because topics.exclude has %q, which is its default: to mirror them, give it %q instead",
-			excluded, topics, systopic.Expression())
+		k.add(Warn, m.Name, "selection", "%v would stay behind, because topics.exclude has %q, which is its default", excluded, topics).
+			advise("to mirror them, give it %q instead", systopic.Expression())
 	}
 	if both := slices.Concat(excluded, mirrored); len(both) > 0 && m.ACLs.Enabled && slices.Contains(m.ACLs.Exclude, rules) {
-		k.add(Warn, m.Name, "selection",
-			"the ACLs of %v are not copied, because acls.exclude has %q, which is its default: give it %q instead",
-			both, rules, config.SystemACLs())
+		k.add(Warn, m.Name, "selection", "the ACLs of %v are not copied, because acls.exclude has %q, which is its default", both, rules).
+			advise("give it %q instead", config.SystemACLs())
 	}
 	if len(unprotected) > 0 {
-		k.add(Warn, m.Name, "zero_loss",
-			"it doesn't protect %v, because of the two underscores: if they may lose no record, have their applications use other names",
-			unprotected)
+		k.add(Warn, m.Name, "zero_loss", "it doesn't protect %v, because of the two underscores", unprotected).
+			advise("if they may lose no record, have their applications use other names")
 	}
 }

@@ -23,7 +23,7 @@ func TestWhatUnderscoresCostIsNamed(t *testing.T) {
 		}
 		k := &checker{c: &config.Config{}}
 		k.checkUnderscoreTopics(&m, filter, all)
-		return fmt.Sprint(k.findings)
+		return fmt.Sprint(findingsOf(k.results))
 	}
 	require.Regexp(t, `__beat\W*would stay behind.*the ACLs of \W*__beat\W*are not copied`, said(config.DefaultMirror()))
 	require.NotContains(t, said(config.DefaultMirror()), "__tmp")

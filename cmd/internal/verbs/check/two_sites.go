@@ -18,7 +18,7 @@ import (
 
 // runBothDirections checks two clusters that can each be mirrored into the other. It checks that each cluster can be the destination. It
 // compares the topics only in the current direction of mirroring, but also checks the rights that the opposite direction needs.
-func runBothDirections(ctx context.Context, c *config.Config) []Finding {
+func runBothDirections(ctx context.Context, c *config.Config) []*result {
 	var into [2]*checker
 	var found [2]*checkedCluster
 	var views [2]*ledger.View
@@ -46,12 +46,11 @@ func runBothDirections(ctx context.Context, c *config.Config) []Finding {
 	case err != nil:
 		k.add(Fail, m.Name, "topics", "%v", err)
 	case src != nil && dst != nil && src.meta.Cluster == dst.meta.Cluster:
-		k.add(Fail, m.Name, "loop", "the source and the destination are the same cluster (%s): correct the bootstrap of one",
-			src.meta.Cluster)
+		k.add(Fail, m.Name, "loop", "the source and the destination are the same cluster (%s)", src.meta.Cluster).
+			advise("correct the bootstrap of one")
 	case !agreed:
-		k.add(Warn, m.Name, "direction",
-			"the topics were not compared, because each cluster was put in use without the other's knowledge: %s says what to do",
-			problem.Run("status"))
+		k.add(Warn, m.Name, "direction", "the topics were not compared, because each cluster was put in use without the other's knowledge").
+			advise("%s says what to do", problem.Run("status"))
 	default:
 		if dst != nil {
 			k.checkDeselected(ctx, m, filter, dst)
@@ -64,7 +63,7 @@ func runBothDirections(ctx context.Context, c *config.Config) []Finding {
 	}
 	k.checkAdvertised(ctx, dst, map[string]*checkedCluster{m.Name: src})
 	k.reportCost(cost.Measured())
-	return slices.Concat(into[inUse].findings, k.findings)
+	return slices.Concat(into[inUse].results, k.results)
 }
 
 // checkerInto returns a checker whose destination is the cluster with index i in the configuration.
@@ -83,19 +82,27 @@ func checkerInto(c *config.Config, i int) *checker {
 	return &checker{c: c.MirroringInto(i), name: to, intoFirstCluster: i == 0, nameReplacer: strings.NewReplacer(words...)}
 }
 
-// formatWithNames formats a finding's text, and replaces words such as "the source" with the clusters' names. The replacement applies to
-// the format string and to arguments that are errors. Other arguments stay unchanged, because they contain the users' own text.
-func (k *checker) formatWithNames(format string, args []any) problem.Text {
+// withNames replaces words such as "the source" in a text with the clusters' names, if the clusters have names.
+func (k *checker) withNames(text string) string {
 	if k.nameReplacer == nil {
-		return problem.Say(format, args...)
+		return text
 	}
+	return k.nameReplacer.Replace(text)
+}
+
+// formatWithNames formats a cause or a remedy, and applies [checker.withNames] to the format string, and to each argument that is an error
+// or a [problem.Text]. Other arguments stay unchanged, because they contain the users' own text.
+func (k *checker) formatWithNames(format string, args []any) problem.Text {
 	args = slices.Clone(args)
 	for i, arg := range args {
-		if err, ok := arg.(error); ok {
-			args[i] = problem.Text{Words: k.nameReplacer.Replace(err.Error()), Commands: problem.CommandsOf(err)}
+		switch arg := arg.(type) {
+		case error:
+			args[i] = problem.Text{Words: k.withNames(arg.Error()), Commands: problem.CommandsOf(arg)}
+		case problem.Text:
+			args[i] = problem.Text{Words: k.withNames(arg.Words), Commands: arg.Commands}
 		}
 	}
-	return problem.Say(k.nameReplacer.Replace(format), args...)
+	return problem.Say(k.withNames(format), args...)
 }
 
 // wasMirroredFrom reports whether a partition of the source was mirrored from the cluster with the given id. The result is true even if the

@@ -70,10 +70,13 @@ func (k *checker) checkDirectWriters(ctx context.Context, src *checkedCluster, n
 	slices.Sort(writers)
 	switch {
 	case errors.Is(err, kerr.SecurityDisabled):
-		k.add(Warn, src.where, what, "any producer that reaches the brokers can write past the fronts; "+remedy)
+		k.add(Warn, src.where, what, "any producer that reaches the brokers can write past the fronts").
+			adviseWith(afterSemicolon, remedy)
 	case err != nil:
-		k.add(Warn, src.where, what, "the ACLs can't be read, so it is not known who can write past the fronts; "+remedy+" (%v)", err)
+		k.add(Warn, src.where, what, "the ACLs can't be read, so it is not known who can write past the fronts").
+			adviseWith(afterSemicolon, remedy+" (%v)", err)
 	case len(writers) > 0:
-		k.add(Warn, src.where, what, "%v may write from any host, and so past the fronts; "+remedy, slices.Compact(writers))
+		k.add(Warn, src.where, what, "%v may write from any host, and so past the fronts", slices.Compact(writers)).
+			adviseWith(afterSemicolon, remedy)
 	}
 }

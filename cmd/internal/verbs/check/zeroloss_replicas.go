@@ -42,19 +42,24 @@ func (k *checker) checkDurability(ctx context.Context, m *config.Mirror, src, ds
 		const elected, off = "a leader that lacks acknowledged records may be elected for ", replication.UncleanKey + "=false"
 		switch {
 		case len(unclean) > 0 && defaults.Unclean:
-			k.add(Fail, s.where, what, elected+"%v, as the brokers' default allows: set "+off+" on the brokers", unclean)
+			k.add(Fail, s.where, what, elected+"%v, as the brokers' default allows", unclean).
+				advise("set " + off + " on the brokers")
 		case len(unclean) > 0:
-			k.add(Fail, s.where, what, elected+"%v: set "+off, unclean)
+			k.add(Fail, s.where, what, elected+"%v", unclean).
+				advise("set " + off)
 		case defaults.Unclean:
-			k.add(Warn, s.where, what, elected+"any new topic, as the brokers' default allows: set "+off+" on the brokers")
+			k.add(Warn, s.where, what, elected+"any new topic, as the brokers' default allows").
+				advise("set " + off + " on the brokers")
 		}
 		const rests = "one broker may confirm records alone for "
-		const raise = "so they can be lost with it: give them three replicas, and set " + replication.MinInSyncKey + "=2"
+		const raise = "give them three replicas, and set " + replication.MinInSyncKey + "=2"
 		switch {
 		case len(alone) > 0:
-			k.add(Warn, s.where, what, rests+"%v, "+raise, alone)
+			k.add(Warn, s.where, what, rests+"%v, so they can be lost with it", alone).
+				advise(raise)
 		case len(names) == 0 && defaults.LeaderAcksAlone() && len(s.meta.Brokers) > 1:
-			k.add(Warn, s.where, what, rests+"new topics, "+raise+" on the brokers")
+			k.add(Warn, s.where, what, rests+"new topics, so they can be lost with it").
+				advise(raise + " on the brokers")
 		}
 	}
 }
