@@ -2,7 +2,8 @@
 // that it imports is plural.
 //
 // A [Problem] is created by the code that knows the cause. Code that makes a decision reads the problem's Kind and Blocks, never its
-// sentences. Output for programs, such as a switch's gates or the admin API's errors, is rendered from problems.
+// sentences. Output for programs, such as a switch's gates, the lines of `lockstep check` or the admin API's errors, is rendered from
+// problems. Code that must say more about where a problem applies embeds a Problem in a type of its own.
 //
 // A [Command] is a list of words that Lockstep's code has put together. Only this package quotes a command for a shell (command.go). No
 // function parses a command out of a sentence, because sentences contain names that clients have chosen. Instead, the commands in a
