@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
@@ -243,7 +244,7 @@ func (s *runningMirror) addOmitted(x *judged.Sample, p *engine.Partition, e *led
 	if s.o.Begin == nil || !p.Omits(e.Log) || beginnote.Of(s.m.opts.View, e.Record) == 0 {
 		return false
 	}
-	x.Findings.Add("partition", partkey.Of(e.Topic, e.Partition).String(), judged.Trouble{
+	x.Findings.Add("partition", partkey.Of(e.Topic, e.Partition).String(), problem.Problem{
 		Kind: judged.KindBegin, Title: "without older records", Cause: "topics.begin_at has left out records that the source still has",
 		Remedy: "This ends when the source has deleted them. To accept it now, remove the key; the copies stay as they are.",
 	})

@@ -26,7 +26,7 @@ func (s *runningMirror) storeIdleIncludes(listed kadm.TopicDetails) {
 // all measured partitions are healthy. othersMirror is true if other instances mirror some of the partitions.
 func (s *runningMirror) addCoverageFindings(x *judged.Sample, uncopied []uncopiedTopic, othersMirror bool, now time.Time) {
 	for _, topic := range s.grownSinceFailover(now) {
-		x.Findings.Add("topic", topic, judged.Trouble{
+		x.Findings.Add("topic", topic, problem.Problem{
 			Kind:    judged.KindDiverged,
 			Title:   "with new partitions on the source",
 			Cause:   "somebody has added them on the old cluster since the failover, and may write to them",
@@ -45,7 +45,7 @@ func (s *runningMirror) addCoverageFindings(x *judged.Sample, uncopied []uncopie
 	s.addUncopiedFindings(x, uncopied)
 	if idle, ok := s.m.warnings.idleIncludes.Load(s.o.Name); ok {
 		for _, i := range idle.([]topicrules.UnmatchedInclude) {
-			t := judged.Trouble{
+			t := problem.Problem{
 				Kind: judged.KindSelection, Title: "of topics.include without a topic", Command: problem.Run("check"),
 				Cause:  fmt.Sprintf("%q matches no topic that the source shows to Lockstep", i.Expression),
 				Remedy: "Correct the expression, or let Lockstep's user describe its topics. If they are yet to come, nothing is wrong.",
@@ -60,7 +60,7 @@ func (s *runningMirror) addCoverageFindings(x *judged.Sample, uncopied []uncopie
 		}
 	}
 	if st := s.topics.State(); st.Err != nil && now.Sub(st.At) > 2*s.o.Refresh+x.Quiet {
-		x.Findings.Add("", "", judged.Trouble{
+		x.Findings.Add("", "", problem.Problem{
 			Kind: judged.KindSource, Title: "new topics are not looked for", Cause: st.Err.Error(), Command: problem.Run("check"),
 			Remedy: "Test connections and rights.",
 		})

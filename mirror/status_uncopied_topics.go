@@ -7,6 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
@@ -22,7 +23,7 @@ type uncopiedTopic struct {
 	createdAfter time.Time // a time at which the uncopied partition did not exist yet, or zero
 	// trouble is the problem that the verdict shows for the topic. It is empty if the topic is merely new, or if its problem is reported
 	// elsewhere.
-	trouble judged.Trouble
+	trouble problem.Problem
 }
 
 // cleanComparison is a cache entry which says that every topic in one list of the source's topics is being copied. It holds that list, and

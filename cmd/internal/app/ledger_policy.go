@@ -133,7 +133,7 @@ func (h *clusterPart) tolerateUnsafeConfig(ctx context.Context, rejection error)
 const lostLedgerHint = `see "The ledger topic is lost or unreadable" in docs/troubleshooting.md`
 
 // trouble returns what `lockstep status` says about wrong configs of the ledger's topic, or nil if there is nothing to say.
-func (p *ledgerConfigCheck) trouble() *verdict.Trouble {
+func (p *ledgerConfigCheck) trouble() *problem.Problem {
 	w := p.found.Load()
 	if w == nil {
 		return nil // The configs were never found wrong, or an operator has corrected them.
@@ -143,7 +143,7 @@ func (p *ledgerConfigCheck) trouble() *verdict.Trouble {
 	}
 
 	tool := problem.Tool("kafka-configs.sh --bootstrap-server DESTINATION:9092 --topic", w.topic)
-	t := &verdict.Trouble{
+	t := &problem.Problem{
 		Kind: verdict.KindLedgerConfig, Title: "ledger's configs were changed", Command: tool.With("--describe"),
 		Cause:  fmt.Sprintf("somebody set %s on topic %s, under which it loses entries", strings.Join(w.has, ", "), w.topic),
 		Remedy: "Lockstep has set that back. Keep the tool or the person that did it away from this topic.",

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
@@ -304,7 +305,7 @@ func TestNoGreenBesideATopicThatIsNotMirrored(t *testing.T) {
 		r.command(control.Request{Verb: control.Failover, Selection: only})
 		r.remove(r.through, "t")
 		r.until(func(c *assert.CollectT) {
-			assert.True(c, slices.ContainsFunc(r.says("").Troubles, func(t verdict.Trouble) bool {
+			assert.True(c, slices.ContainsFunc(r.says("").Troubles, func(t problem.Problem) bool {
 				return t.Title == "1 topic not mirrored since its deletion here"
 			}))
 		})

@@ -24,7 +24,7 @@ type selfCheck struct {
 	h             *clusterPart
 	startupConfig *config.Config
 
-	file, ports atomic.Pointer[verdict.Trouble] // nil if the check has found no fault
+	file, ports atomic.Pointer[problem.Problem] // nil if the check has found no fault
 }
 
 const (
@@ -55,7 +55,7 @@ func (s *selfCheck) start(in *stage) {
 }
 
 func (s *selfCheck) findings() (out verdict.Findings) {
-	for _, t := range []*verdict.Trouble{cmp.Or(s.brokenTLS(), s.file.Load()), s.ports.Load()} {
+	for _, t := range []*problem.Problem{cmp.Or(s.brokenTLS(), s.file.Load()), s.ports.Load()} {
 		if t != nil {
 			out.Add("instance", s.h.id, *t)
 		}
@@ -68,11 +68,11 @@ func (s *selfCheck) findings() (out verdict.Findings) {
 
 // brokenTLS returns a report on TLS files that the instance could not load, or nil. The report is more detailed than that of
 // checkConfigFile: it can say, for example, that no client can connect.
-func (s *selfCheck) brokenTLS() *verdict.Trouble {
+func (s *selfCheck) brokenTLS() *problem.Problem {
 	for _, files := range slices.Concat(s.h.tls, s.h.mirrors.tlsFiles()) {
 		err := files.LoadError()
 		if err != nil {
-			return &verdict.Trouble{
+			return &problem.Problem{
 				Kind: verdict.KindConfig, Blocks: true, Title: "with a broken configuration", Cause: err.Error(),
 				Remedy: "Correct the file on that machine before the instance restarts. It then takes the file within seconds.",
 			}
@@ -118,7 +118,7 @@ func (s *selfCheck) needsCheck(now, checked []byte, due time.Time) bool {
 // setFileTrouble stores the result of checking the configuration file, for `lockstep status`. If the result is a new fault that would keep
 // the instance from restarting, it is logged too. The log is needed because the fault may be an unusable admin token, and the operator then
 // can't query the status.
-func (s *selfCheck) setFileTrouble(t *verdict.Trouble) {
+func (s *selfCheck) setFileTrouble(t *problem.Problem) {
 	was := s.file.Swap(t)
 	if t == nil || !t.Blocks || s.h != s.h.destination() {
 		return
@@ -128,11 +128,11 @@ func (s *selfCheck) setFileTrouble(t *verdict.Trouble) {
 	}
 }
 
-func (s *selfCheck) checkConfigFile(path string) *verdict.Trouble {
+func (s *selfCheck) checkConfigFile(path string) *problem.Problem {
 	if abs, err := filepath.Abs(path); err == nil {
 		path = abs
 	}
-	t := &verdict.Trouble{
+	t := &problem.Problem{
 		Kind:    verdict.KindConfig,
 		Blocks:  true,
 		Title:   "with a broken configuration",
@@ -186,7 +186,7 @@ func (s *selfCheck) checkPorts(ctx context.Context) {
 	for i, l := range s.startupConfig.Listeners {
 		for _, b := range md.Brokers {
 			if _, ok := l.BrokerPorts.Port(b.NodeID); !ok && l.SNI == (config.SNI{}) {
-				s.ports.Store(&verdict.Trouble{
+				s.ports.Store(&problem.Problem{
 					Kind: verdict.KindConfig, Blocks: true, Title: "without a port for a broker", Command: problem.Run("check"),
 					Cause: fmt.Sprintf("the clients of listener %s can't reach broker %d of the destination", l.Address, b.NodeID),
 					Remedy: fmt.Sprintf("Widen listeners[%d].broker_ports, and restart the instance. "+

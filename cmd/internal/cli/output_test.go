@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
 // screen is a terminal.
@@ -62,7 +61,7 @@ func TestLongTroublesLeaveTheVerdictOnTheScreen(t *testing.T) {
 		cmd.SetOut(&screen{width: columnsOfScreen})
 		o := unknownOverview("the troubles are long")
 		for i := range maxProblems + 1 {
-			o.Verdict.Troubles = append(o.Verdict.Troubles, verdict.Trouble{
+			o.Verdict.Troubles = append(o.Verdict.Troubles, problem.Problem{
 				Title: fmt.Sprint("trouble ", i), Cause: strings.Repeat("word ", words), Remedy: "Mend it.", Command: problem.Tool("true"),
 			})
 		}

@@ -29,7 +29,7 @@ func TestNamesStayText(t *testing.T) {
 			Offsets:  []control.UnsyncedOffset{{Group: name, Topic: "t", Error: about}},
 		}
 		groups := map[string]any{"groups": []control.Group{{Group: name, Topic: "t", Error: about}}}
-		overview := overviewOf(verdict.NotNow, verdict.Trouble{Cause: about})
+		overview := overviewOf(verdict.NotNow, problem.Problem{Cause: about})
 		overview.Verdict.Commands = own.Commands
 		for args, answer := range map[string]any{
 			"describe --groups --wide": groups,

@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-func overviewOf(s verdict.State, troubles ...verdict.Trouble) *monitor.Overview {
+func overviewOf(s verdict.State, troubles ...problem.Problem) *monitor.Overview {
 	return &monitor.Overview{Verdict: &verdict.Result{Verdict: verdict.Verdict{State: s, Text: "the verdict"}, Troubles: troubles}}
 }
 
@@ -56,7 +56,7 @@ func TestStatusOfAnOlderRelease(t *testing.T) {
 }
 
 func TestStatusNamesCauseAndCommand(t *testing.T) {
-	url, _ := answers(t, overviewOf(verdict.NotNow, verdict.Trouble{
+	url, _ := answers(t, overviewOf(verdict.NotNow, problem.Problem{
 		Blocks:  true,
 		Title:   "2 partitions FAILED",
 		Count:   2,

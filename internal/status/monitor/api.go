@@ -8,6 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/control/admin"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
@@ -144,9 +145,9 @@ func (m *Monitor) historyOf(mirror string) []Point {
 
 // withdrawStaleYes resets a stored "Ready to switch: yes" that is out of date. That is the case if one of the mirror's clusters has stopped
 // responding, or if some partitions are no longer mirrored. Otherwise the overview would show the "yes" beside problems that contradict it.
-func withdrawStaleYes(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.Trouble) {
+func withdrawStaleYes(checks []switchover.Check, m *verdict.Mirror, troubles []problem.Problem) {
 	halting := []string{verdict.KindDestination, verdict.KindSource, verdict.KindFailed, verdict.KindPaused}
-	halted := slices.ContainsFunc(troubles, func(t verdict.Trouble) bool {
+	halted := slices.ContainsFunc(troubles, func(t problem.Problem) bool {
 		return t.Mirror == m.Name && t.Blocks && slices.Contains(halting, t.Kind)
 	})
 	for i := range checks {

@@ -43,7 +43,7 @@ func (m *Monitor) gatherFacts(l *snapshot, mirrors Mirrors) *verdict.Facts {
 	l.ledgerCounts = f.Mirrors
 	for _, i := range l.instances {
 		if !l.now.Before(i.Lease) && i.ID != m.o.ID {
-			f.Findings.Add("instance", i.ID, verdict.Trouble{
+			f.Findings.Add("instance", i.ID, problem.Problem{
 				Kind: verdict.KindInstanceGone, Title: "gone",
 				Cause: "it has sent no heartbeat, and counts as gone since " +
 					i.Lease.UTC().Format(time.RFC3339) + ": it was killed, or can't reach the destination",
@@ -112,7 +112,7 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 			continue
 		}
 		if p.Lost() != nil {
-			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), verdict.Trouble{
+			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), problem.Problem{
 				Kind:    verdict.KindLedger,
 				Blocks:  true,
 				Title:   "lost with the ledger",
@@ -123,7 +123,7 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 			continue
 		}
 		if r == nil {
-			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), verdict.Trouble{
+			f.Findings.Add("partition", partkey.Of(p.Topic, p.Partition).String(), problem.Problem{
 				Kind:    verdict.KindFailed,
 				Blocks:  true,
 				Title:   "with an unreadable ledger entry",
@@ -148,7 +148,7 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 			topic = p.Topic
 			unselected = mirrors != nil && mirrors.Unselected(r)
 			if unselected {
-				c.Findings.Add("topic", topic, verdict.Trouble{
+				c.Findings.Add("topic", topic, problem.Problem{
 					Kind:    verdict.KindConfig,
 					Title:   "no longer selected",
 					Cause:   "topics.include or topics.exclude leaves it out, so it is neither mirrored nor writable",
@@ -252,7 +252,7 @@ func (m *Monitor) newLedgerCounts(name string, declared []control.Mirror) *verdi
 	}
 	differing := m.o.Control.ConfigDifferences()[name]
 	for _, id := range slices.Sorted(maps.Keys(differing)) {
-		c.Findings.Add("instance", id, verdict.Trouble{
+		c.Findings.Add("instance", id, problem.Problem{
 			Kind:    verdict.KindConfig,
 			Title:   "configured differently",
 			Cause:   "these keys differ from this instance's: " + strings.Join(differing[id], ", "),
@@ -264,7 +264,7 @@ func (m *Monitor) newLedgerCounts(name string, declared []control.Mirror) *verdi
 		c.Findings.Add("", "", t)
 	}
 	if d := m.o.View.LastDrill(name); d != nil && !d.Passed {
-		c.Findings.Add("", "", verdict.Trouble{
+		c.Findings.Add("", "", problem.Problem{
 			Kind: verdict.KindDrill, Title: "last drill failed", Cause: d.Text,
 			Remedy: "A real failover may fail in the same way. Mend the cause and rehearse again.", Command: c.Command("drill"),
 		})

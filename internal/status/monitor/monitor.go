@@ -26,6 +26,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
@@ -54,7 +55,7 @@ type Options struct {
 	OwnFindings func() verdict.Findings   // the troubles of this instance itself; must not block
 	Refusals    func() []waves.Refusal    // returns the clients that this instance's fronts have refused; must not block
 	// ClientTroubles returns the troubles that keep a mirror's clients from using this cluster. It must not block.
-	ClientTroubles func(mirror string) []verdict.Trouble
+	ClientTroubles func(mirror string) []problem.Problem
 	// Unknowns describes the conditions that Lockstep could not check, and that could stop a mirror's clients on this cluster. It must not
 	// block.
 	Unknowns  func(mirror string) []string

@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
@@ -37,7 +38,7 @@ func TestMetricsAreTheVerdictsNumbers(t *testing.T) {
 	}
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
-		c.collect(ch, &verdict.Result{Mirrors: []verdict.Mirror{{Verdict: v}}, Troubles: make([]verdict.Trouble, 2)})
+		c.collect(ch, &verdict.Result{Mirrors: []verdict.Mirror{{Verdict: v}}, Troubles: make([]problem.Problem, 2)})
 	}))
 	families, err := reg.Gather()
 	require.NoError(t, err)
@@ -112,6 +113,6 @@ func TestAStoredYesEndsWithTheSource(t *testing.T) {
 	checks := []switchover.Check{{Mirror: "dc1", Ready: true}, {Mirror: "dc2", Ready: true}}
 	withdrawStaleYes(checks, &verdict.Mirror{Name: "dc1", Verdict: verdict.Verdict{State: verdict.SourceGone}}, nil)
 	require.Equal(t, []bool{false, true}, []bool{checks[0].Ready, checks[1].Ready})
-	withdrawStaleYes(checks, &verdict.Mirror{Name: "dc2"}, []verdict.Trouble{{Mirror: "dc2", Kind: verdict.KindPaused, Blocks: true}})
+	withdrawStaleYes(checks, &verdict.Mirror{Name: "dc2"}, []problem.Problem{{Mirror: "dc2", Kind: verdict.KindPaused, Blocks: true}})
 	require.False(t, checks[1].Ready, "or with a pause")
 }

@@ -26,7 +26,7 @@ type TwoSites struct {
 	// Migration is set if the clients are meant to end up on the second cluster, and to stop using Lockstep there.
 	Migration bool
 	// ZeroLoss describes how zero_loss protects the clients of the other cluster, or returns nil. It must not block.
-	ZeroLoss func() (*verdict.ZeroLoss, []verdict.Trouble)
+	ZeroLoss func() (*verdict.ZeroLoss, []problem.Problem)
 
 	direction func() sites.Direction // the monitor's Options.Direction
 }
@@ -138,7 +138,7 @@ func (p *TwoSites) amendedVerdict(m *Monitor, s switchover.Sites) *verdict.Resul
 	return res
 }
 
-func (p *TwoSites) splitBrainTroubles(s switchover.Sites) (found []verdict.Trouble) {
+func (p *TwoSites) splitBrainTroubles(s switchover.Sites) (found []problem.Problem) {
 	if s.Disputed {
 		var forced []string
 		for _, c := range s.Clusters {
@@ -146,17 +146,17 @@ func (p *TwoSites) splitBrainTroubles(s switchover.Sites) (found []verdict.Troub
 				forced = append(forced, c.Name+" at "+c.ForcedInUseAt.UTC().Format(time.RFC3339))
 			}
 		}
-		t := verdict.Trouble{
+		t := problem.Problem{
 			Kind: verdict.KindDisputed, Blocks: true, Title: "both clusters take writes",
 			Cause: strings.TrimSuffix("each was put in use without the other's knowledge: "+strings.Join(forced, ", and "), ": "),
 		}
 		t.Advise("Choose the cluster that is to keep the clients: %s or %s. What only the other has can be exported afterwards.",
 			problem.Run("switch --to", s.Clusters[0].Name, "--lost"), problem.Run("switch --to", s.Clusters[1].Name, "--lost"))
-		return []verdict.Trouble{t}
+		return []problem.Problem{t}
 	}
 	for _, c := range s.Clusters {
 		if len(c.Silent) > 0 {
-			found = append(found, verdict.Trouble{
+			found = append(found, problem.Problem{
 				Kind:   verdict.KindFront,
 				Title:  plural.Of(len(c.Silent), "instance") + " without word of the failover to " + c.Name,
 				Count:  len(c.Silent),
@@ -179,21 +179,21 @@ func (p *TwoSites) addAvailabilityTroubles(m *Monitor, l *snapshot, s switchover
 	case !listed && m.recentlyStarted(l.now):
 		// The ledger lists no running instance at this cluster's site. But this instance has only just started and is not listed yet, so it
 		// may be at that site.
-		at.Starting = append(at.Starting, verdict.Trouble{
+		at.Starting = append(at.Starting, problem.Problem{
 			Kind:   verdict.KindSite,
 			Blocks: true,
 			Title:  "instance " + m.o.ID + " is not registered yet",
 			Cause:  verdict.JustStarted,
 		})
 	default:
-		at.Troubles = append(at.Troubles, verdict.Trouble{
+		at.Troubles = append(at.Troubles, problem.Problem{
 			Kind: verdict.KindSite, Blocks: true, Title: "no instance runs at the site of " + p.direction().To,
 			Cause:  "only the instances next to a cluster write its copy, so mirroring stands still",
 			Remedy: "Start one there, with LOCKSTEP_SITE=" + p.direction().To + ".",
 		})
 	}
 	if p.Other.twoSites.ownSite(s).LedgerReplaced && p.otherHasClients(s) {
-		t := verdict.Trouble{
+		t := problem.Problem{
 			Kind: verdict.KindFront, Blocks: true, Title: "cluster " + p.direction().From + " has come back without its ledger",
 			Cause:   "it may have lost its topics too, so the fronts show it to no client",
 			Command: problem.Run("switch --to", p.direction().To, "--lost"),
@@ -202,7 +202,7 @@ func (p *TwoSites) addAvailabilityTroubles(m *Monitor, l *snapshot, s switchover
 			problem.Run("ledger import --input", "ledger."+p.direction().From+".json", "--cluster", p.direction().From))
 		at.Troubles = append(at.Troubles, t)
 	} else if p.shutFrontNeedsAdvice(s) {
-		t := verdict.Trouble{Kind: verdict.KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut}
+		t := problem.Problem{Kind: verdict.KindFront, Blocks: true, Title: "the front of instance " + m.o.ID + " is shut", Cause: s.Shut}
 		if m.recentlyStarted(l.now) && s.Shut != string(sites.Unreadable) && l.State != verdict.SourceGone {
 			t.Title = "the front of instance " + m.o.ID + " is not open yet"
 			t.Cause = verdict.JustStarted + ", and reads the ledgers of both clusters first"
@@ -250,7 +250,7 @@ func shutFrontRemedy(s switchover.Sites) (string, problem.Command) {
 }
 
 // inUseTroubles returns the troubles of the cluster that has the clients.
-func (p *TwoSites) inUseTroubles(m *Monitor, s switchover.Sites) (found []verdict.Trouble) {
+func (p *TwoSites) inUseTroubles(m *Monitor, s switchover.Sites) (found []problem.Problem) {
 	l := p.Other.takeSnapshot()
 	if !l.ledgerCurrent() && !p.Other.o.View.Gone() {
 		// The ledger on the cluster in use can't be read. That cluster is the mirror's source, so the verdict already reports it as

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
@@ -78,7 +79,7 @@ func wavesAndMirrors(declared []control.Mirror) (all []control.Mirror) {
 // addWaves adds a row for each wave to the overview. The overview's texts must already use the clusters' configured names.
 func (m *Monitor) addWaves(o *Overview) {
 	refused := m.refusals(o.Verdict.At)
-	unread := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool { return t.Kind == verdict.KindLedger })
+	unread := slices.ContainsFunc(o.Verdict.Troubles, func(t problem.Problem) bool { return t.Kind == verdict.KindLedger })
 	for _, d := range wavesAndMirrors(m.o.Control.DeclaredMirrors()) {
 		if wavenote.Deleted(m.o.View, d.Parent) {
 			o.Switches = slices.DeleteFunc(o.Switches, func(c switchover.Check) bool { return c.Mirror == d.Name && d.Name != d.Parent })

@@ -21,17 +21,17 @@ const (
 // DeletedOnSource returns the problem to report for a topic that was deleted on the source. Normally the problem is only a warning, because
 // the other topics can still fail over. The problem makes the verdict "not ready" if the source has a new topic of the same name, or has
 // lost many topics at once.
-func DeletedOnSource(f *deletenote.Deletion, mirror string) Trouble {
+func DeletedOnSource(f *deletenote.Deletion, mirror string) problem.Problem {
 	keep := problem.Run("failover --topic", f.Topic)
 	drop := problem.Run("delete --topic", f.Topic)
-	t := Trouble{
+	t := problem.Problem{
 		Kind: KindTopicDeleted, Title: "deleted on the source", Command: keep,
 		Cause: "its copy is read-only, and stays until you decide or topics.delete_after has passed. A failover would bring it back",
 	}
 	t.Advise("Drop it with %s, or keep it and open it for writes.", drop)
 	switch {
 	case f.Cause == deletenote.Disaster:
-		t = Trouble{
+		t = problem.Problem{
 			Kind: KindSourceLoss, Blocks: true, Title: "lost at once by the source",
 			Cause: "no client is known to have deleted them, so their copies may be the last. " +
 				"Those can still be read, and Lockstep deletes none of them. " +
@@ -52,8 +52,8 @@ func DeletedOnSource(f *deletenote.Deletion, mirror string) Trouble {
 }
 
 // NameTaken returns the trouble for a source topic that is not mirrored, because a failed-over topic on the destination has the same name.
-func NameTaken(topic string) Trouble {
-	return Trouble{
+func NameTaken(topic string) problem.Problem {
+	return problem.Problem{
 		Kind: KindTopicDeleted, Blocks: true, Title: "not mirrored, because a failed-over topic has the name",
 		Cause: "the source's topic is not the one that was failed over, and a failover would lose all its records",
 		Remedy: "To keep the destination's topic, list it in topics.exclude. " +
@@ -65,8 +65,8 @@ func NameTaken(topic string) Trouble {
 
 // DeletedAfterFailover returns the problem to report for a topic that was failed over, and then deleted on the destination. The source
 // still has the topic, but it is not mirrored.
-func DeletedAfterFailover(mirror, topic string) Trouble {
-	return Trouble{
+func DeletedAfterFailover(mirror, topic string) problem.Problem {
+	return problem.Problem{
 		Kind:    KindTopicDeleted,
 		Blocks:  true,
 		Title:   "not mirrored since its deletion here",
@@ -78,15 +78,15 @@ func DeletedAfterFailover(mirror, topic string) Trouble {
 
 // lostRecords returns the problem to report for a FAILED partition whose source has suddenly lost records. The copy still has those
 // records.
-func lostRecords(cause, mirror string) Trouble {
-	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause}
+func lostRecords(cause, mirror string) problem.Problem {
+	t := problem.Problem{Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause}
 	t.Advise("If that was meant, %s gives the records up. Otherwise bring the clients to the destination.",
 		problem.Run("recover --mirror", mirror, "--all", "--discard-local"))
 	return t
 }
 
 // sourceLoss returns the problem to report when the source has suddenly lost many groups, ACLs, group configs or quotas.
-func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
+func sourceLoss(l *lossnote.Loss, mirror string) problem.Problem {
 	kept := "Their offsets are kept here"
 	accept := "ends this, and the offsets expire as those of any idle group do"
 	one := strings.TrimSuffix(string(l.Kind), "s")
@@ -100,7 +100,7 @@ func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
 		what = string(l.Kind)
 		known = "the note about them can't be read: " + l.Err.Error()
 	}
-	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: what + " lost at once by the source", Cause: known + ". " + kept}
+	t := problem.Problem{Kind: KindSourceLoss, Blocks: true, Title: what + " lost at once by the source", Cause: known + ". " + kept}
 	t.Advise("If that was meant, %s %s. Otherwise restore them on the source, or bring the clients to the destination.",
 		problem.Run("recover --mirror", mirror, "--all", "--discard-local"), accept)
 	return t
@@ -119,8 +119,8 @@ func (c *LedgerCounts) moveClientsCommand() problem.Command {
 }
 
 // DeletedOnDestination returns the trouble for a topic whose copy was deleted on the destination while the topic was being mirrored.
-func DeletedOnDestination(f *deletenote.Deletion) Trouble {
-	return Trouble{
+func DeletedOnDestination(f *deletenote.Deletion) problem.Problem {
+	return problem.Problem{
 		Kind:    KindTopicDeleted,
 		Blocks:  true,
 		Title:   "deleted on the destination",

@@ -30,7 +30,7 @@ func (c *LedgerCounts) countRoom(e PartitionFacts) {
 		return
 	}
 	c.countShift(e)
-	t := Trouble{Kind: KindRoom, Command: problem.Run("detach --check --topic", e.Topic)}
+	t := problem.Problem{Kind: KindRoom, Command: problem.Run("detach --check --topic", e.Topic)}
 	switch lead, known := e.Lead(); {
 	case known && lead < 0:
 		t.Title = "without room for holes"
@@ -66,7 +66,7 @@ func (res *Result) applyDetached(f *Facts) {
 			}
 		}
 	}
-	if slices.ContainsFunc(res.Troubles, func(t Trouble) bool { return t.Kind == KindDetach || t.Blocks }) {
+	if slices.ContainsFunc(res.Troubles, func(t problem.Problem) bool { return t.Kind == KindDetach || t.Blocks }) {
 		return
 	}
 	c := f.Clients
@@ -82,7 +82,7 @@ func (res *Result) applyDetached(f *Facts) {
 	switch idle := f.Now.Sub(c.Left); {
 	case len(c.Clients) > 0:
 		say("Lockstep still has "+plural.Of(len(c.Clients), "client"), "Move the clients below to the brokers.")
-		res.Troubles = append(res.Troubles, Trouble{
+		res.Troubles = append(res.Troubles, problem.Problem{
 			Kind:  KindClients,
 			Title: plural.Of(len(c.Clients), "client") + " still here",
 			Cause: clientList(c.Clients),

@@ -15,7 +15,7 @@ func (c *LedgerCounts) countShift(e PartitionFacts) {
 	if ledger.IsDrillTopic(e.Topic) || !e.Fill.Shifted(e.Partition) {
 		return
 	}
-	t := Trouble{
+	t := problem.Problem{
 		Kind: KindShifted, Title: "with other offsets at the brokers",
 		Cause: "a batch was written twice, the log was truncated, or somebody wrote past Lockstep. " +
 			"Clients of Lockstep see the right offsets, but after a detach an old offset would name another record",

@@ -1,6 +1,10 @@
 package verdict
 
-import "time"
+import (
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
+)
 
 // KindDroppedCommits is the kind of the warning that fronts have acknowledged offset commits without storing them. That happens when a
 // consumer commits after a failover, before it has joined its group again.
@@ -12,7 +16,7 @@ func (fs *Findings) AddDroppedCommits(count int, last, now time.Time) {
 	if count == 0 || now.Sub(last) >= IncidentLife {
 		return
 	}
-	fs.join(Finding{Noun: "commit", Trouble: Trouble{
+	fs.join(Finding{Noun: "commit", Trouble: problem.Problem{
 		Kind: KindDroppedCommits, Count: count, Title: "acknowledged and not stored",
 		Cause:  "consumers sent them after the failover, before they had joined their groups again. They then go back to the copied offsets",
 		Remedy: "Nothing needs doing if these applications can process a record twice. The instances' logs name the groups.",

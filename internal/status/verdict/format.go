@@ -87,7 +87,7 @@ func (v *Verdict) lossText(headline string) string {
 }
 
 // firstCopyText describes the progress of a mirror's initial copy.
-func (j *mirrorTotals) firstCopyText(blockers []Trouble) string {
+func (j *mirrorTotals) firstCopyText(blockers []problem.Problem) string {
 	s := titles(blockers)
 	if j.LossRecords > 0 {
 		s += "; at least " + plural.Of(j.LossRecords, "record") + " to go"
@@ -139,7 +139,7 @@ func shortList(names []string) string { return problem.ListFirst(names, 3) }
 
 func capitalise(s string) string { return strings.ToUpper(s[:1]) + s[1:] }
 
-func titles(troubles []Trouble) string {
+func titles(troubles []problem.Problem) string {
 	var all []string
 	for _, t := range troubles {
 		all = append(all, t.Title)
@@ -147,7 +147,7 @@ func titles(troubles []Trouble) string {
 	return shortList(all)
 }
 
-func alsoText(blockers []Trouble) string {
+func alsoText(blockers []problem.Problem) string {
 	if len(blockers) == 0 {
 		return ""
 	}

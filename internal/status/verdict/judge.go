@@ -112,7 +112,7 @@ func withoutLedger(res *Result, f *Facts) *Result {
 		title = "the ledger was deleted"
 	}
 	res.Verdict = NotKnown(title + "; this instance can't fail over")
-	res.Troubles = []Trouble{{
+	res.Troubles = []problem.Problem{{
 		Kind:    KindLedger,
 		Blocks:  true,
 		Title:   title,
@@ -131,7 +131,12 @@ func withoutLedger(res *Result, f *Facts) *Result {
 	res.Next = Step{Text: mendFirst}
 	if f.RecentlyStarted && f.Opening && !f.LedgerGone {
 		res.serious = nil
-		res.Troubles[0] = Trouble{Kind: KindLedger, Blocks: true, Title: "ledger of the destination not read yet", Cause: JustStarted}
+		res.Troubles[0] = problem.Problem{
+			Kind:   KindLedger,
+			Blocks: true,
+			Title:  "ledger of the destination not read yet",
+			Cause:  JustStarted,
+		}
 		res.setHeadline(IsStarting, "Starting", "this instance is connecting to the destination", Step{Text: waitStart})
 	}
 	for _, c := range f.Mirrors {
@@ -207,7 +212,7 @@ func (j *mirrorTotals) add(r *Report, s *Share, owns int, now time.Time) {
 		j.safe = earliest(j.safe, s.Stored)
 		j.AtLeast = true
 		j.BytesPerSecond = -1
-		j.findings.Add("", "", Trouble{
+		j.findings.Add("", "", problem.Problem{
 			Kind: KindInstanceGone, Blocks: true, Title: fmt.Sprintf("instance %s silent for %s", r.Instance, Duration(Age(r.At, now))),
 			Cause: "it mirrored " + plural.Of(owns, "partition") +
 				" and no longer reports: it has ended, can't write to the ledger, or its clock is behind",
@@ -240,7 +245,7 @@ func (j *mirrorTotals) addUnmeasured(uncovered []int) {
 	j.safe = time.Time{}
 	j.AtLeast = true
 	j.BytesPerSecond = -1
-	j.findings.join(Finding{Noun: "partition", Trouble: Trouble{
+	j.findings.join(Finding{Noun: "partition", Trouble: problem.Problem{
 		Kind: KindUnmeasured, Blocks: true, Count: n, Title: "not measured",
 		Cause:  "no instance reports on them: they are moving to another instance, or theirs lacks this mirror or runs an older release",
 		Remedy: "If this lasts, give all instances the same mirrors and release.", Command: problem.Run("instances"),
@@ -299,12 +304,12 @@ func (j *mirrorTotals) addBehind(now time.Time) {
 	back := now.Sub(j.groups.Safe)
 	switch c := j.Coverage; {
 	case now.Sub(j.safe) > MaxLoss:
-		j.findings.Add("", "", Trouble{
+		j.findings.Add("", "", problem.Problem{
 			Kind: KindBehind, Blocks: true, Title: "copy not confirmed", Command: describe,
 			Cause: "some partitions have not been seen at the source's end within the last " + Duration(MaxLoss.Seconds()),
 		})
 	case now.Sub(c.Listed) > MaxLoss:
-		j.findings.Add("", "", Trouble{
+		j.findings.Add("", "", problem.Problem{
 			Kind:    KindSource,
 			Blocks:  true,
 			Title:   "new topics are not seen",
@@ -313,13 +318,13 @@ func (j *mirrorTotals) addBehind(now time.Time) {
 			Remedy:  "Test connections and rights.",
 		})
 	case now.Sub(c.Until()) > MaxLoss:
-		j.findings.Add("", "", Trouble{
+		j.findings.Add("", "", problem.Problem{
 			Kind: KindUnmeasured, Blocks: true, Title: plural.Of(c.Uncopied, "topic") + " not copied", Command: describe,
 			Cause: "the mirror selects " + c.Topics() + ", but the copy has not begun",
 		})
 	case !j.GroupsOff && back > groupsWarnAfter:
 		j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Cause == j.groups.Why })
-		j.findings.add("", "", j.groups.Why == "", Trouble{
+		j.findings.add("", "", j.groups.Why == "", problem.Problem{
 			Kind: KindGroups, Blocks: back > MaxGroupsBack, Title: "group offsets not in step", Command: describe.With("--groups"),
 			Cause: cmp.Or(j.groups.Why, "not all groups have been read from the source and written here yet"),
 		})
@@ -330,7 +335,7 @@ func (j *mirrorTotals) addBehind(now time.Time) {
 // the source, because they all have this one cause.
 func (j *mirrorTotals) addSourceUnreachable() {
 	j.findings = slices.DeleteFunc(j.findings, func(f Finding) bool { return f.Kind == KindSource })
-	t := Trouble{
+	t := problem.Problem{
 		Kind: KindSourceGone, Blocks: true, Title: "source unreachable", Cause: j.sourceError, Command: problem.Run("check"),
 		Remedy: "If only the link is down, mend that: mirroring then goes on by itself.",
 	}

@@ -129,12 +129,12 @@ func (c *LedgerCounts) Count(e PartitionFacts) {
 		c.byLedgerPartition[e.LedgerPartition]++
 	}
 	if e.Levelling {
-		c.Findings.Add("partition", nameOf(e.Partition), Trouble{
+		c.Findings.Add("partition", nameOf(e.Partition), problem.Problem{
 			Kind: KindDetach, Title: "not ready for clients at the brokers", Cause: "a detach is under way, or was interrupted",
 			Remedy: "If no detach is running, finish it.", Command: problem.Run("detach --topic", e.Topic),
 		})
 	} else if e.Detach != "" && e.Detach != ledger.Detached {
-		c.Findings.Add("partition", nameOf(e.Partition), Trouble{
+		c.Findings.Add("partition", nameOf(e.Partition), problem.Problem{
 			Kind: KindDetach, Title: "closed to readers", Cause: "a detach is under way, or was interrupted while " + string(e.Detach),
 			Remedy: "If no detach is running, finish it, or take it back with --undo.", Command: problem.Run("detach --topic", e.Topic),
 		})
@@ -212,18 +212,18 @@ func (c *LedgerCounts) findings() Findings {
 	return fs
 }
 
-// diagnose returns the trouble that a partition's ledger entry shows, or an empty Trouble if there is none.
-func (c *LedgerCounts) diagnose(e PartitionFacts) Trouble {
+// diagnose returns the trouble that a partition's ledger entry shows, or an empty problem if there is none.
+func (c *LedgerCounts) diagnose(e PartitionFacts) problem.Problem {
 	r := e.Record
 	if isCopying(r.State) && !e.Fill.InProgress(e.Partition) {
 		// The partition is being copied, and waits for no fill.
-		return Trouble{}
+		return problem.Problem{}
 	}
 	if r.State == epoch.StateStopped && !e.WritesBlocked && e.Diverged == 0 {
 		// The partition has failed over, no switch keeps clients from writing to it, and the source has no diverged records.
-		return Trouble{}
+		return problem.Problem{}
 	}
-	t := Trouble{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}
+	t := problem.Problem{Kind: KindWaiting, Blocks: true, Title: "in " + string(r.State), Command: problem.Run("describe --topic", e.Topic)}
 	switch {
 	case r.Causes.OwnRecords && (e.WritesBlocked || r.State == epoch.StateFailed):
 		t.Kind = KindFailed
@@ -250,7 +250,7 @@ func (c *LedgerCounts) diagnose(e PartitionFacts) Trouble {
 		t.Cause = "clients can't write to them until the switch is decided"
 		t.Command = c.Command("switch --check")
 	case r.State == epoch.StateStopped:
-		t = Trouble{
+		t = problem.Problem{
 			Kind:    KindDiverged,
 			Title:   "with diverged records on the source",
 			Cause:   "the failover left them behind, or somebody still writes to the source",

@@ -20,7 +20,7 @@ const (
 //   - The source has deleted records before they were mirrored.
 func (fs *Findings) addIncidents(r *Reading, now time.Time) {
 	if age := now.Sub(r.Direct); age < IncidentLife {
-		fs.Add("partition", nameOf(r.Entry), Trouble{
+		fs.Add("partition", nameOf(r.Entry), problem.Problem{
 			Kind: KindDirectWrite, Blocks: age < directWriterLife, Title: "written to past the proxy",
 			Cause: "a producer has written to the destination's brokers directly. " +
 				"Its records were acknowledged, but no client of Lockstep sees them",
@@ -30,7 +30,7 @@ func (fs *Findings) addIncidents(r *Reading, now time.Time) {
 		})
 	}
 	if now.Sub(r.Removed) < IncidentLife {
-		fs.Add("partition", nameOf(r.Entry), Trouble{
+		fs.Add("partition", nameOf(r.Entry), problem.Problem{
 			Kind:  KindRemoved,
 			Title: "with records that were never mirrored",
 			Cause: "the source deleted them before Lockstep had fetched them",

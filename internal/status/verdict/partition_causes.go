@@ -13,15 +13,15 @@ import (
 
 // diagnose returns the trouble that the measurements of a MIRRORING partition show. The trouble's kind is empty if the partition is
 // healthy.
-func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
+func (s *Sample) diagnose(r *Reading, instance string, now time.Time) problem.Problem {
 	if !isCopying(r.Entry.Record.State) {
-		return Trouble{}
+		return problem.Problem{}
 	}
 	loss := now.Sub(r.Safe)
 	fetches := now.Sub(r.Fetched) <= s.Quiet
 	switch {
 	case r.Unlisted:
-		return Trouble{
+		return problem.Problem{
 			Kind:    KindTopicFailed,
 			Blocks:  true,
 			Title:   "missing on the source",
@@ -30,18 +30,18 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 			Command: problem.Run("failover --topic", r.Entry.Topic),
 		}
 	case r.DestinationError != "" && (loss > s.Quiet || !fetches):
-		return Trouble{
+		return problem.Problem{
 			Kind: KindDestination, Blocks: true, Title: "can't be written to the destination",
 			Cause: r.DestinationError, Remedy: destinationRemedy(r), Command: problem.Run("check"),
 		}
 	case r.Heard.IsZero() && r.SourceError == "" && s.Away == "":
-		return Trouble{
+		return problem.Problem{
 			Kind: KindUnmeasured, Blocks: true, Title: "not measured yet",
 			Cause:  "instance " + instance + " has taken them on, and the source has not told their ends yet",
 			Remedy: "This ends within seconds. If it doesn't, test connections and rights.", Command: problem.Run("check"),
 		}
 	case now.Sub(r.Heard) > s.Quiet && !s.SourceQuota, r.SourceError != "" && !fetches:
-		return Trouble{
+		return problem.Problem{
 			Kind:    KindSource,
 			Blocks:  true,
 			Title:   "can't be read from the source",
@@ -54,7 +54,7 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 	case r.Held != nil:
 		return openTxnTrouble(r, now)
 	}
-	return Trouble{}
+	return problem.Problem{}
 }
 
 // isCopying reports whether records are copied in the state s. EPOCH_FENCING counts too, because it lasts only for one write to the ledger.
@@ -74,11 +74,11 @@ func destinationRemedy(r *Reading) string {
 	return "Look at the destination's brokers and their disks. Mirroring goes on by itself once they take writes."
 }
 
-func (s *Sample) lagTrouble(r *Reading, loss time.Duration) Trouble {
+func (s *Sample) lagTrouble(r *Reading, loss time.Duration) problem.Problem {
 	quotas := func(address string) problem.Command {
 		return problem.Tool("kafka-configs.sh --bootstrap-server", address, "--describe", "--entity-type", "clients")
 	}
-	t := Trouble{Kind: KindBehind, Blocks: loss > MaxLoss, Title: "behind", Command: problem.Run("describe --topic", r.Entry.Topic)}
+	t := problem.Problem{Kind: KindBehind, Blocks: loss > MaxLoss, Title: "behind", Command: problem.Run("describe --topic", r.Entry.Topic)}
 	stall := StallText(r.Still)
 	catchesUp := s.gain > 0 && stall == ""
 	switch {
@@ -140,11 +140,11 @@ func (s *Sample) lagTrouble(r *Reading, loss time.Duration) Trouble {
 // openTxnTrouble returns the problem to report for an open transaction on the source. The problem is only a warning, because the
 // transaction doesn't make a failover lose committed records. A failover leaves that transaction out, and keeps what other producers have
 // committed since it began.
-func openTxnTrouble(r *Reading, now time.Time) Trouble {
+func openTxnTrouble(r *Reading, now time.Time) problem.Problem {
 	h, p := r.Held, r.Entry
 	const tool = "kafka-transactions.sh --bootstrap-server SOURCE:9092"
 	where := []string{"--topic", p.Topic, "--partition", fmt.Sprint(p.Partition)}
-	t := Trouble{
+	t := problem.Problem{
 		Kind: KindTransaction, Title: "held by an open transaction", Command: problem.Tool(tool, "describe-producers").With(where...),
 		Remedy: "A failover leaves that transaction out and keeps the rest. Its producer or its timeout will end it.",
 	}
@@ -165,7 +165,7 @@ func openTxnTrouble(r *Reading, now time.Time) Trouble {
 			"No coordinator lists it: make sure that its producer is gone, then abort it."
 		t.Command = problem.Tool(tool, "abort").With(where...).With("--start-offset", fmt.Sprint(h.Transactions[0].FirstOffset))
 	} else if now.Sub(h.Since) < openTxnWarnAfter {
-		return Trouble{}
+		return problem.Problem{}
 	}
 	return t
 }

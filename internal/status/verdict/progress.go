@@ -25,7 +25,7 @@ func StallText(stalledFor time.Duration) string {
 
 // markIfStalled changes the problem t if the work that t describes has stalled. It adds the stall's duration to the cause. It also replaces
 // the remedy, because the original remedy assumes progress.
-func markIfStalled(t *Trouble, stalledFor time.Duration) {
+func markIfStalled(t *problem.Problem, stalledFor time.Duration) {
 	if stall := StallText(stalledFor); stall != "" {
 		t.Cause += "; " + stall
 		t.Advise("Test connections and rights with %s, and look at the last error.", problem.Run("check"))
@@ -53,7 +53,7 @@ type Backlog struct {
 	Limited bool `json:"limited,omitempty"`
 	// Why is the problem of a stalled partition, or else of the partition that lacks the most bytes. Why.Kind is empty if no partition is
 	// behind.
-	Why Trouble `json:"why,omitzero"`
+	Why problem.Problem `json:"why,omitzero"`
 }
 
 // join adds another instance's backlog to b. The bytes and rates are summed. The time to catch up is that of the slower instance, because
@@ -94,7 +94,7 @@ type backlogSum struct {
 //   - b.quick is for partitions that nothing slows down in a failover. They are expected to reach at least assumedRate.
 //
 // A stalled partition goes into neither sum. t is the partition's problem, and may be empty.
-func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
+func (b *backlogSum) add(s *Sample, r *Reading, t problem.Problem, now time.Time) {
 	if r.Records <= 0 || !isCopying(r.Entry.Record.State) {
 		return
 	}
@@ -175,7 +175,7 @@ type Progress struct {
 	// partition's name.
 	StalledFor map[string]time.Duration
 	// Troubles lists the mirror's troubles, the most urgent first.
-	Troubles []Trouble
+	Troubles []problem.Problem
 }
 
 // StallText returns the phrase "nothing has moved for …" if all of the given partitions have stalled. If any of them makes progress, the
@@ -193,18 +193,20 @@ func (p *Progress) StallText(partitions []string) string {
 // Obstacle returns the problem that delays a partition, or nil if there is none. It prefers the partition's own problem, then the problem
 // of the slowest partition, then any blocking problem. The partitions of a failover wait for each other, so Obstacle also returns the name
 // of the partition that is really behind.
-func (p *Progress) Obstacle(partition string) (behind string, _ *Trouble) {
-	find := func(f func(Trouble) bool) *Trouble {
+func (p *Progress) Obstacle(partition string) (behind string, _ *problem.Problem) {
+	find := func(f func(problem.Problem) bool) *problem.Problem {
 		if i := slices.IndexFunc(p.Troubles, f); i >= 0 {
 			return &p.Troubles[i]
 		}
 		return nil
 	}
-	if own := find(func(t Trouble) bool { return slices.Contains(t.Where, partition) && (t.Blocks || t.Kind == KindBehind) }); own != nil {
+	if own := find(func(t problem.Problem) bool {
+		return slices.Contains(t.Where, partition) && (t.Blocks || t.Kind == KindBehind)
+	}); own != nil {
 		return partition, own
 	}
 	if why := &p.Backlog.Why; len(why.Where) > 0 {
 		return why.Where[0], why
 	}
-	return partition, find(func(t Trouble) bool { return t.Blocks })
+	return partition, find(func(t problem.Problem) bool { return t.Blocks })
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 // lagging gives a partition a backlog of 37 MB that is 20 s old.
@@ -95,7 +96,7 @@ func TestThePartitionThatIsBehindIsBlamed(t *testing.T) {
 
 func TestOnlyWhatMovesIsWaitedFor(t *testing.T) {
 	const patient = `(?i)\bwait\b|by itself|as soon as`
-	only := func(f *Facts) Trouble {
+	only := func(f *Facts) problem.Problem {
 		troubles := Judge(f).Troubles
 		require.Len(t, troubles, 1)
 		return troubles[0]
@@ -104,7 +105,7 @@ func TestOnlyWhatMovesIsWaitedFor(t *testing.T) {
 		"a first copy": func(r *Reading) { r.Safe, r.Entry.Checkpoint = time.Time{}, nil },
 		"the limit":    func(r *Reading) { r.Limited = true },
 	} {
-		behind := func(gain float64, still time.Duration) Trouble {
+		behind := func(gain float64, still time.Duration) problem.Problem {
 			w := newWorld()
 			r := &w.a.Partitions[0]
 			lagging(r, 1000)
@@ -118,7 +119,7 @@ func TestOnlyWhatMovesIsWaitedFor(t *testing.T) {
 		require.Contains(t, behind(0, time.Minute).Cause, "nothing has moved for 60 s", name)
 	}
 
-	between := func(state ledger.State, fill *ledger.Fill, stills ...time.Duration) Trouble {
+	between := func(state ledger.State, fill *ledger.Fill, stills ...time.Duration) problem.Problem {
 		var c LedgerCounts
 		for _, still := range stills {
 			r := &ledger.PartitionState{State: state}
@@ -129,7 +130,7 @@ func TestOnlyWhatMovesIsWaitedFor(t *testing.T) {
 	fill := &ledger.Fill{Target: 100}
 	require.Regexp(t, patient, between(epoch.StateLogAlignment, nil, time.Second).Remedy)
 	require.NotContains(t, between(epoch.StateLogAlignment, fill, time.Hour, time.Second).Cause, "nothing has moved", "fills take turns")
-	for _, got := range []Trouble{
+	for _, got := range []problem.Problem{
 		between(epoch.StateLogAlignment, nil, time.Minute), between(epoch.StateStopping, nil, time.Minute),
 		between(epoch.StateLogAlignment, fill, time.Hour, time.Minute),
 	} {

@@ -65,7 +65,7 @@ func (v *Verdict) advise(text string, c problem.Command) Step {
 
 // flagSerious marks the verdict as serious if the given list of lasting, blocking problems is not empty. It also adds those problems to a
 // headline that would otherwise read as good news.
-func (v *Verdict) flagSerious(serious []Trouble) {
+func (v *Verdict) flagSerious(serious []problem.Problem) {
 	if v.Situation == IsUnknown {
 		v.Serious = v.Serious || len(serious) > 0
 	} else if len(serious) > 0 && !v.Serious {
@@ -147,7 +147,7 @@ func (j *mirrorTotals) isTransient(f Finding) bool {
 
 // withoutPartitions sets the verdict of a mirror that has no partitions. Such a mirror may be starting, be unable to start, or have nothing
 // to copy.
-func (j *mirrorTotals) withoutPartitions(blockers []Trouble) {
+func (j *mirrorTotals) withoutPartitions(blockers []problem.Problem) {
 	j.Verdict = NotKnown("no partition is mirrored")
 	switch stall := StallText(j.counts.EmptyFor); {
 	case len(blockers) > 0:
@@ -209,19 +209,19 @@ type SiteFacts struct {
 	FromReadable, FromSilent, FromLedgerReplaced bool
 	// Troubles and Starting both list problems to add to the verdict. The field Starting has the problems that are normal while an instance
 	// starts, and the field Troubles has all others.
-	Troubles, Starting []Trouble
+	Troubles, Starting []problem.Problem
 }
 
 // ApplySites completes the result for one direction of mirroring with the facts about both clusters.
 func (res *Result) ApplySites(s *SiteFacts) {
 	// Insert keeps an empty list non-nil, so that the list doesn't become null in JSON.
 	res.Troubles = slices.Insert(res.Troubles, 0, slices.Concat(s.Troubles, s.Starting)...)
-	order := func(t Trouble) int {
+	order := func(t problem.Problem) int {
 		return slices.Index([]bool{
 			t.Kind == KindSourceGone, t.Blocks && t.Kind == needs.KindRefused, t.Blocks && !s.expectedAfterFailover(t), t.Blocks, true,
 		}, true)
 	}
-	slices.SortStableFunc(res.Troubles, func(a, b Trouble) int { return order(a) - order(b) })
+	slices.SortStableFunc(res.Troubles, func(a, b problem.Problem) int { return order(a) - order(b) })
 	for i := range res.Mirrors {
 		res.Mirrors[i].applySites(s, res.Troubles)
 	}
@@ -234,7 +234,7 @@ func (res *Result) ApplySites(s *SiteFacts) {
 
 // expectedAfterFailover reports whether a problem is a normal result of a switch with --lost. After such a switch, the lost cluster doesn't
 // copy from the cluster in use yet. The headline doesn't call such a problem serious.
-func (s *SiteFacts) expectedAfterFailover(t Trouble) bool {
+func (s *SiteFacts) expectedAfterFailover(t problem.Problem) bool {
 	switch {
 	case !s.FailedOver:
 		// No cluster was given up as lost.
@@ -256,8 +256,8 @@ func (s *SiteFacts) expectedAfterFailover(t Trouble) bool {
 	return false
 }
 
-func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
-	found := slices.DeleteFunc(slices.Clone(s.Troubles), func(t Trouble) bool { return !t.Blocks })
+func (v *Verdict) applySites(s *SiteFacts, all []problem.Problem) {
+	found := slices.DeleteFunc(slices.Clone(s.Troubles), func(t problem.Problem) bool { return !t.Blocks })
 	own, ready := v.serious, v.State == Ready
 	refused, _ := splitByKind(found, needs.KindRefused)
 	v.serious = slices.DeleteFunc(slices.Concat(found, own), s.expectedAfterFailover)
@@ -351,7 +351,7 @@ func (v *Verdict) describeRefused(s *SiteFacts, copyReady bool) {
 
 // comesBeforeFailback reports whether the operator must mend a problem before a failback. That is so if the problem keeps clients from
 // working, or would make the failback fail. Other problems can wait, because the failback might resolve them.
-func comesBeforeFailback(t Trouble) bool {
+func comesBeforeFailback(t problem.Problem) bool {
 	return slices.Contains([]string{needs.KindRefused, KindFront, KindHeld, KindLedger, KindSite}, t.Kind)
 }
 
@@ -388,7 +388,7 @@ func isPlannedSwitch(c problem.Command) bool {
 	return c.Ours() && c[1] == "switch" && !slices.Contains(c, "--source-lost")
 }
 
-func (v *Verdict) describeFailedOverTo(s *SiteFacts, all []Trouble) {
+func (v *Verdict) describeFailedOverTo(s *SiteFacts, all []problem.Problem) {
 	detail := s.To + " is back, and follows " + s.From + " only after a failback"
 	if diverged, _ := splitByKind(all, KindDisputed); len(diverged) > 0 {
 		detail = s.To + " is back with records that " + s.From + " lacks, and follows it only after a failback"

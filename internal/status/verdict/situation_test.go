@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 func TestOnlyAFirstCopyThatGetsOnIsCopying(t *testing.T) {
@@ -34,7 +35,7 @@ func TestOnlyAFirstCopyThatGetsOnIsCopying(t *testing.T) {
 }
 
 func TestRefusedClientsAreInTheHeadline(t *testing.T) {
-	refused := Trouble{Kind: needs.KindRefused, Blocks: true, Title: "2 clients refused"}
+	refused := problem.Problem{Kind: needs.KindRefused, Blocks: true, Title: "2 clients refused"}
 	for _, c := range []struct {
 		headline string
 		SiteFacts
@@ -47,7 +48,7 @@ func TestRefusedClientsAreInTheHeadline(t *testing.T) {
 		c.To = "a"
 		c.FromHasClients = true
 		c.FromReadable = true
-		judge := func(troubles ...Trouble) *Result {
+		judge := func(troubles ...problem.Problem) *Result {
 			f := newWorld().facts()
 			f.LedgerFresh, c.Troubles = c.Read, troubles
 			res := Judge(f)
@@ -75,7 +76,7 @@ func TestRefusedClientsAreNotSentToABrokenCopy(t *testing.T) {
 		FromHasClients: true,
 		Read:           true,
 		FromReadable:   true,
-		Troubles:       []Trouble{{Kind: needs.KindRefused, Blocks: true}},
+		Troubles:       []problem.Problem{{Kind: needs.KindRefused, Blocks: true}},
 	})
 	require.Regexp(t, "^Clients are refused: .*; also 1 partition written to past the proxy$", got.Text)
 	require.Equal(t, Step{Text: mendFirst}, got.Next)

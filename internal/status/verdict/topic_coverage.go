@@ -89,16 +89,16 @@ func CoverageOf(reports []*Report, mirror string, now time.Time) Coverage {
 
 // NotCopiedYet returns the problem to report for a source topic that the mirror is still setting up, if the topic's age is unknown. A topic
 // that is known to be new needs no such problem, because its age limits what a failover would lose ([Coverage.Until]).
-func NotCopiedYet() Trouble {
-	return Trouble{
+func NotCopiedYet() problem.Problem {
+	return problem.Problem{
 		Kind: KindUnmeasured, Blocks: true, Title: "not copied yet", Cause: "the source has them, and the mirror is still setting them up",
 		Remedy: "This ends within seconds. If it doesn't, test connections and rights.", Command: problem.Run("check"),
 	}
 }
 
 // LeftOnSource returns the trouble for a topic that was failed over individually, while a front still passes its clients to the source.
-func LeftOnSource(topic string) Trouble {
-	return Trouble{
+func LeftOnSource(topic string) problem.Problem {
+	return problem.Problem{
 		Kind: KindSelection, Blocks: true, Title: "failed over without its clients",
 		Cause:  "the fronts still pass its clients to the source, and what they write there is not copied",
 		Remedy: "List it in topics.exclude, or mirror it again.", Command: problem.Run("failback --topic", topic),
@@ -107,8 +107,8 @@ func LeftOnSource(topic string) Trouble {
 
 // HiddenTopic returns the trouble for a selected topic that appears only in the source's log directories, because Lockstep's user may not
 // describe the topic.
-func HiddenTopic() Trouble {
-	return Trouble{
+func HiddenTopic() problem.Problem {
+	return problem.Problem{
 		Kind:   KindSelection,
 		Blocks: true,
 		Title:  "hidden from Lockstep",

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 func TestABoundCoversEveryTopic(t *testing.T) {
@@ -55,7 +57,7 @@ func TestABoundCoversEveryTopic(t *testing.T) {
 // The text names the mirror that is not ready, but the figures have no such qualifier.
 func TestTheFiguresOfAllMirrorsCoverEach(t *testing.T) {
 	paused, behind := newWorld(), newWorld()
-	paused.a.Findings.Add("", "", Trouble{Kind: KindPaused, Blocks: true, Title: "PAUSED"})
+	paused.a.Findings.Add("", "", problem.Problem{Kind: KindPaused, Blocks: true, Title: "PAUSED"})
 	behind.a.Partitions[0].Safe = ago(20)
 	f, other := paused.facts(), behind.facts()
 	other.Mirrors[0].Name = "dc2"

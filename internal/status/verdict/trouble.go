@@ -14,7 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 )
 
-// These are the kinds of troubles. A mirror's warnings have further kinds.
+// These are the kinds of troubles, which are the problems that the verdict lists. A trouble either blocks, which keeps the verdict from
+// being Ready, or is only a warning. A mirror's warnings have further kinds.
 const (
 	KindLedger       = "ledger"
 	KindSourceGone   = "source_gone"
@@ -50,23 +51,23 @@ const (
 
 // AffectsClusterInUse reports whether the verdict should show a problem that was found on the cluster that has the clients. Most problems
 // are about the copy, and don't matter on that cluster. For example, it is normal that nothing is mirrored into it.
-func AffectsClusterInUse(t Trouble) bool {
+func AffectsClusterInUse(t problem.Problem) bool {
 	return slices.Contains([]string{
 		KindLedger, KindLedgerConfig, KindFailed, KindDiverged, KindDetach, KindUnwritable, KindDroppedCommits, needs.KindRefused,
 	}, t.Kind)
 }
 
 // AwaitsFailback reports whether the problem t says that some topics won't be mirrored until an operator fails them back.
-func AwaitsFailback(t Trouble) bool {
+func AwaitsFailback(t problem.Problem) bool {
 	return t.Kind == KindTopicFailed && t.Command.Ours() && t.Command[1] == "failback"
 }
 
-// Trouble is a problem that the verdict lists for the operator, with its cause and remedy. A trouble either blocks, which keeps the verdict
-// from being Ready, or is only a warning.
+// Trouble is the name under which a [Finding] embeds its problem. The name must stay, because the released method Manager.Measure of
+// package mirror returns findings. Write [problem.Problem] everywhere else.
 type Trouble = problem.Problem
 
 // rank returns a trouble's sort key. Blocking troubles come first, and causes come before their effects.
-func rank(t *Trouble) int {
+func rank(t *problem.Problem) int {
 	order := []string{
 		KindLedger, KindSourceGone, needs.KindRefused, KindSourceLoss, KindDestination,
 		KindFailed, KindTopicFailed, KindSource, KindInstanceGone, KindUnmeasured,
@@ -80,7 +81,7 @@ func rank(t *Trouble) int {
 
 // Finding is one problem, together with a running count of the partitions or topics that have it. When counting is done, each Finding
 // becomes an entry in the verdict's list of problems. If Noun is set, the entry's title begins with the count and the noun, as in "5
-// partitions behind".
+// partitions behind". Instances exchange their findings through the ledger.
 type Finding struct {
 	Trouble
 	Noun string `json:"noun,omitempty"`
@@ -104,9 +105,9 @@ const (
 // Add adds the problem t of one partition or topic to the list. If the list already has a similar problem, Add only raises that problem's
 // count of affected objects. noun is the kind of object, such as "topic", and name is its name. Both are empty if t is not about a single
 // object.
-func (fs *Findings) Add(noun, name string, t Trouble) { fs.add(noun, name, false, t) }
+func (fs *Findings) Add(noun, name string, t problem.Problem) { fs.add(noun, name, false, t) }
 
-func (fs *Findings) add(noun, name string, transient bool, t Trouble) {
+func (fs *Findings) add(noun, name string, transient bool, t problem.Problem) {
 	if noun != "" {
 		t.Count = 1
 		t.Where = []string{name}
@@ -180,7 +181,7 @@ func (fs *Findings) blocks() bool {
 }
 
 // blockers returns the blocking findings as troubles. Findings with the same title are merged, because a headline doesn't show causes.
-func (fs *Findings) blockers() []Trouble {
+func (fs *Findings) blockers() []problem.Problem {
 	var joined Findings
 	for _, f := range *fs {
 		f.Cause = ""
@@ -192,7 +193,7 @@ func (fs *Findings) blockers() []Trouble {
 	return joined.troubles("")
 }
 
-func splitByKind(troubles []Trouble, kind string) (of, others []Trouble) {
+func splitByKind(troubles []problem.Problem, kind string) (of, others []problem.Problem) {
 	for _, t := range troubles {
 		if t.Kind == kind {
 			of = append(of, t)
@@ -205,7 +206,7 @@ func splitByKind(troubles []Trouble, kind string) (of, others []Trouble) {
 
 // restoredCommands returns the commands that appear in a problem's sentences. It is needed for problems that were read from the ledger,
 // because the ledger doesn't store the list of commands.
-func restoredCommands(t Trouble) problem.Commands {
+func restoredCommands(t problem.Problem) problem.Commands {
 	if AwaitsFailback(t) {
 		return problem.Commands{problem.Run("diverged export --all --output diverged.jsonl")}.In(t.Remedy)
 	}
@@ -214,8 +215,8 @@ func restoredCommands(t Trouble) problem.Commands {
 
 // troubles converts the findings into the list of problems that the verdict shows for a mirror, the most urgent first. It puts the number
 // of affected partitions or topics into each title, as in "5 partitions behind".
-func (fs *Findings) troubles(mirror string) []Trouble {
-	out := make([]Trouble, 0, len(*fs))
+func (fs *Findings) troubles(mirror string) []problem.Problem {
+	out := make([]problem.Problem, 0, len(*fs))
 	for _, f := range *fs {
 		f.Mirror = mirror
 		if f.Noun != "" {
@@ -228,6 +229,6 @@ func (fs *Findings) troubles(mirror string) []Trouble {
 	return out
 }
 
-func sortTroubles(ts []Trouble) {
-	slices.SortStableFunc(ts, func(a, b Trouble) int { return cmp.Compare(rank(&a), rank(&b)) })
+func sortTroubles(ts []problem.Problem) {
+	slices.SortStableFunc(ts, func(a, b problem.Problem) int { return cmp.Compare(rank(&a), rank(&b)) })
 }

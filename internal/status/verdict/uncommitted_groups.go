@@ -13,7 +13,7 @@ const KindUncommitted = "uncommitted"
 // of the consumers has the same risk.
 func (c *LedgerCounts) CountUncommitted(groups []string) {
 	for _, name := range groups {
-		c.Findings.Add("group", problem.Name(name, 200), Trouble{
+		c.Findings.Add("group", problem.Name(name, 200), problem.Problem{
 			Kind: KindUncommitted, Title: "that may skip records at a failover",
 			Cause:  "running consumers own partitions for which they have committed no offset, and would begin there where auto.offset.reset says",
 			Remedy: "If they must get every record, " + seats.SkipRemedy + ", or set auto.offset.reset=earliest.",

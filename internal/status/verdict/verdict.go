@@ -76,9 +76,9 @@ type Verdict struct {
 	GroupsOff           bool    `json:"groups_off,omitempty"`
 	SourceSilentSeconds float64 `json:"source_unheard_seconds"`
 
-	serious      []Trouble // the blocking troubles that won't end by themselves, merged by title
-	general      bool      // the text is about no single mirror
-	sourceSilent bool      // the source has stopped responding for all partitions
+	serious      []problem.Problem // the blocking troubles that won't end by themselves, merged by title
+	general      bool              // the text is about no single mirror
+	sourceSilent bool              // the source has stopped responding for all partitions
 }
 
 // Mirror is the verdict for one mirror or wave, together with its statistics, such as its throughput and the number of partitions in each
@@ -102,9 +102,9 @@ type Mirror struct {
 type Result struct {
 	At time.Time `json:"at"`
 	Verdict
-	Mirrors  []Mirror  `json:"mirrors"`
-	Troubles []Trouble `json:"troubles"`            // the most urgent first
-	ZeroLoss *ZeroLoss `json:"zero_loss,omitempty"` // absent unless zero_loss is configured
+	Mirrors  []Mirror          `json:"mirrors"`
+	Troubles []problem.Problem `json:"troubles"`            // the most urgent first
+	ZeroLoss *ZeroLoss         `json:"zero_loss,omitempty"` // absent unless zero_loss is configured
 	// Commands lists the commands that appear in the result's sentences.
 	Commands problem.Commands `json:"commands,omitempty"`
 	// Clients lists the clients that still connect through Lockstep although every topic is detached. Dispensable is set if no client has

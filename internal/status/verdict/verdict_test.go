@@ -11,6 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
 func ago(seconds float64) time.Time {
@@ -131,7 +132,7 @@ func TestWords(t *testing.T) {
 	check("another instance's own trouble",
 		NotNow, "Not ready to fail over: 1 instance with a broken file"+cost+"0.4 s of writes", func(w *world) {
 			w.after = func(f *Facts) {
-				f.Reports[1].Findings.Add("instance", "b", Trouble{Blocks: true, Title: "with a broken file"})
+				f.Reports[1].Findings.Add("instance", "b", problem.Problem{Blocks: true, Title: "with a broken file"})
 			}
 		})
 	check("far behind", NotNow, "Not ready to fail over: 1 partition behind"+cost+"31 s of writes", func(w *world) {
@@ -252,7 +253,7 @@ func TestAClockThatIsAheadHidesNoLoss(t *testing.T) {
 func TestFindingsAreBounded(t *testing.T) {
 	var fs Findings
 	for i := range 5000 {
-		fs.Add("partition", fmt.Sprint("t-", i), Trouble{Kind: KindFailed, Title: "FAILED", Cause: strings.Repeat("x", i)})
+		fs.Add("partition", fmt.Sprint("t-", i), problem.Problem{Kind: KindFailed, Title: "FAILED", Cause: strings.Repeat("x", i)})
 	}
 	require.Len(t, fs, maxCauses)
 	require.Equal(t, 5000, fs[0].Count+fs[1].Count+fs[2].Count)

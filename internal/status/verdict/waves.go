@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -14,7 +15,7 @@ import (
 // KeepMirrors removes the mirrors for which keep returns false, and their troubles.
 func (res *Result) KeepMirrors(keep func(mirror string) bool) {
 	res.Mirrors = slices.DeleteFunc(res.Mirrors, func(m Mirror) bool { return !keep(m.Name) })
-	res.Troubles = slices.DeleteFunc(res.Troubles, func(t Trouble) bool { return t.Mirror != "" && !keep(t.Mirror) })
+	res.Troubles = slices.DeleteFunc(res.Troubles, func(t problem.Problem) bool { return t.Mirror != "" && !keep(t.Mirror) })
 	if len(res.Mirrors) > 0 {
 		res.sumUp()
 	}
@@ -23,7 +24,9 @@ func (res *Result) KeepMirrors(keep func(mirror string) bool) {
 // Join merges the result for the opposite direction of mirroring into res.
 func (res *Result) Join(other *Result) {
 	for _, t := range other.Troubles {
-		same := func(own Trouble) bool { return own.Kind == t.Kind && own.Mirror == t.Mirror && own.Title == t.Title }
+		same := func(own problem.Problem) bool {
+			return own.Kind == t.Kind && own.Mirror == t.Mirror && own.Title == t.Title
+		}
 		if !slices.ContainsFunc(res.Troubles, same) {
 			res.Troubles = append(res.Troubles, t)
 		}
@@ -33,7 +36,7 @@ func (res *Result) Join(other *Result) {
 		return strings.Compare(a.Name, b.Name)
 	})
 	res.sumUp()
-	if i := slices.IndexFunc(res.Troubles, func(t Trouble) bool { return t.Blocks }); i >= 0 && res.State == Ready {
+	if i := slices.IndexFunc(res.Troubles, func(t problem.Problem) bool { return t.Blocks }); i >= 0 && res.State == Ready {
 		res.State = NotNow
 		res.Advice = ""
 		res.Command = nil
@@ -72,8 +75,8 @@ const KindUnwritable = "unwritable"
 // If the mirror has no waves, the problem is only a warning, because the topic's producers may be using the source's brokers directly. A
 // mirror with waves is assumed to have all its producers behind the fronts, where they are refused. The problem then makes the verdict "not
 // ready".
-func Unwritable(topic string, c *LedgerCounts, inWaves bool) Trouble {
-	return Trouble{
+func Unwritable(topic string, c *LedgerCounts, inWaves bool) problem.Problem {
+	return problem.Problem{
 		Kind: KindUnwritable, Blocks: inWaves, Title: "read-only for the clients that have moved",
 		Cause:   "the source got it after the switch, so the destination has only a copy, and refuses its writers",
 		Remedy:  "Stop any writer that it has on the source. Then open it on the destination, with all its records.",

@@ -3,6 +3,7 @@ package verdict
 import (
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -28,4 +29,4 @@ type ZeroLoss struct {
 
 // Counted converts the findings about a mirror into problems as the verdict shows them. Each title gets the number of affected partitions
 // or topics, as in "5 partitions behind". Use Counted to add problems to a verdict that [Judge] has already returned.
-func (fs *Findings) Counted(mirror string) []Trouble { return fs.troubles(mirror) }
+func (fs *Findings) Counted(mirror string) []problem.Problem { return fs.troubles(mirror) }

@@ -11,6 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
@@ -127,7 +128,7 @@ func (k *Enforcer) warnOfConfigs(t zeroloss.TopicProtection, found *verdict.Find
 		replication.Settings
 	}{{k.o.Direction.To, known.copies[t.Name]}, {k.o.Direction.From, known.originals[t.Name]}} {
 		if c.Unclean && (c.name != k.o.Direction.To || t.Cause != zeroloss.Unclean) {
-			found.Add("topic", t.Name, verdict.Trouble{
+			found.Add("topic", t.Name, problem.Problem{
 				Kind: verdict.KindReplicas, Title: "with unclean leader elections on " + c.name,
 				Cause:  "if such a topic has several replicas, one that lacks acknowledged records may become the leader",
 				Remedy: uncleanRemedy(c.name),
@@ -135,7 +136,7 @@ func (k *Enforcer) warnOfConfigs(t zeroloss.TopicProtection, found *verdict.Find
 		}
 	}
 	if known.copies[t.Name].LeaderAcksAlone() {
-		found.Add("topic", t.Name, verdict.Trouble{
+		found.Add("topic", t.Name, problem.Problem{
 			Kind: verdict.KindReplicas, Title: "with " + replication.MinInSyncKey + "=1 on " + k.o.Direction.To,
 			Cause:  "while its followers lag, one broker confirms the copy alone, and would take those records along if it were lost too",
 			Remedy: "Give the topics three replicas and " + replication.MinInSyncKey + "=2 on both clusters.",

@@ -58,7 +58,7 @@ func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05
 
 // Status returns which topics are protected at this moment, and the problems that need an operator's attention. It returns nil unless the
 // Enforcer is active.
-func (k *Enforcer) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
+func (k *Enforcer) Status() (*verdict.ZeroLoss, []problem.Problem) {
 	if !k.Active() {
 		return nil, nil
 	}
@@ -138,7 +138,7 @@ func (k *Enforcer) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 		troubles.Add("", "", k.waitingTrouble("writes to protected topics wait", "the journal on the destination can't be read: "+
 			err.Error()))
 	} else if len(z.Topics) == 0 && !k.bothHaveClients() {
-		t := verdict.Trouble{
+		t := problem.Problem{
 			Kind:    verdict.KindUnprotected,
 			Title:   "no topic is protected",
 			Cause:   "zero_loss.topics matches no mirrored topic",
@@ -218,8 +218,8 @@ func causeText(t zeroloss.TopicProtection) string {
 	return "zero_loss begins when every instance has the same setting and reaches both clusters"
 }
 
-func (k *Enforcer) unprotectedTrouble(t zeroloss.TopicProtection) verdict.Trouble {
-	out := verdict.Trouble{Kind: verdict.KindUnprotected, Title: "not protected", Cause: causeText(t)}
+func (k *Enforcer) unprotectedTrouble(t zeroloss.TopicProtection) problem.Problem {
+	out := problem.Problem{Kind: verdict.KindUnprotected, Title: "not protected", Cause: causeText(t)}
 	switch t.Cause {
 	case zeroloss.SourceUnreadable:
 		out.Title = "not known to be protected"
@@ -255,13 +255,13 @@ func (k *Enforcer) unprotectedTrouble(t zeroloss.TopicProtection) verdict.Troubl
 	return out
 }
 
-func (k *Enforcer) waitingTrouble(title, cause string) verdict.Trouble {
+func (k *Enforcer) waitingTrouble(title, cause string) problem.Problem {
 	remedy := "Let the copy go on. If that takes too long, lift the hold until it has caught up. No client moves."
 	if k.destinationUnreachable() {
 		remedy = FailoverWarning(k.o.Direction) +
 			" Ask at the other site first. If the clients belong here, lift the hold until the copy has caught up."
 	}
-	return verdict.Trouble{Kind: verdict.KindHeld, Blocks: true, Title: title, Cause: cause, Remedy: remedy, Command: problem.Run("lift")}
+	return problem.Problem{Kind: verdict.KindHeld, Blocks: true, Title: title, Cause: cause, Remedy: remedy, Command: problem.Run("lift")}
 }
 
 // Stalls returns a finding for each partition whose responses have been held for a long time at this instance.

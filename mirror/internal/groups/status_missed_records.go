@@ -21,7 +21,7 @@ func (e *offsetEntry) missed() int64 {
 
 // findMisses returns a problem for the verdict if groups' offsets lie below the start of a mirrored partition's copy. The caller must hold
 // mu.
-func (s *Sync) findMisses() []verdict.Trouble {
+func (s *Sync) findMisses() []problem.Problem {
 	omits := false
 	for _, p := range s.activeParts() {
 		// Omitted counts the offsets that the source still has below the copy's start. A group can miss records only if Omitted is
@@ -44,7 +44,7 @@ func (s *Sync) findMisses() []verdict.Trouble {
 	if sum.records == 0 {
 		return nil
 	}
-	return []verdict.Trouble{{
+	return []problem.Problem{{
 		Kind: verdict.KindGroups, Blocks: true, Title: sum.title(),
 		Cause: "the copy begins at topics.begin_at, which is beyond where the source has " + sum.names(),
 		Remedy: "Run the consumers on the source until they have read that far. " +

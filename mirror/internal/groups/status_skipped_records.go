@@ -8,12 +8,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
 // Troubles returns the verdict's problems about groups that would skip records of mirrored partitions after a failover, for example because
 // their offsets on the destination are ahead of the source's.
-func (s *Sync) Troubles() []verdict.Trouble {
+func (s *Sync) Troubles() []problem.Problem {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.health.skips
@@ -30,7 +31,7 @@ type skipSummary struct {
 
 // findSkips returns up to two problems about groups whose offsets on the destination are ahead of the source's. One covers the groups
 // without members on the destination, and the other the groups with members. The caller must hold mu.
-func (s *Sync) findSkips() (out []verdict.Trouble) {
+func (s *Sync) findSkips() (out []problem.Problem) {
 	var sums [2]skipSummary
 	for name := range s.ahead {
 		g, found := s.groups[name], false
@@ -55,7 +56,7 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 		}
 	}
 	if idle := &sums[0]; idle.records > 0 {
-		out = append(out, verdict.Trouble{
+		out = append(out, problem.Problem{
 			Kind: verdict.KindGroups, Blocks: true, Title: idle.title(),
 			Cause: "a client has committed here, beyond where the source has " +
 				idle.names() + ", and the source's offset has not moved since",
@@ -64,7 +65,7 @@ func (s *Sync) findSkips() (out []verdict.Trouble) {
 		})
 	}
 	if busy := &sums[1]; busy.records > 0 {
-		out = append(out, verdict.Trouble{
+		out = append(out, problem.Problem{
 			Kind: verdict.KindGroups, Blocks: busy.activeOnSource, Title: busy.title(),
 			Cause: "consumers here have read beyond where the source has " +
 				busy.names() + ", and the source's consumers would continue there",

@@ -25,7 +25,7 @@ type syncHealth struct {
 
 	dstListFailed bool // ListGroups fails on the destination
 
-	skips       []verdict.Trouble
+	skips       []problem.Problem
 	deniedWhy   string
 	syncedUntil verdict.GroupSync
 }

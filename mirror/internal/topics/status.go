@@ -44,8 +44,8 @@ type Status struct {
 
 // Trouble converts the status of a failed topic into a problem for the verdict. apart is true if the topic belongs to a wave whose clients
 // use a different cluster than the rest of the mirror's clients.
-func (s Status) Trouble(apart bool) verdict.Trouble {
-	t := verdict.Trouble{
+func (s Status) Trouble(apart bool) problem.Problem {
+	t := problem.Problem{
 		Kind: verdict.KindTopicFailed, Blocks: true, Title: "can't be mirrored", Cause: s.Text,
 		Remedy: "Mend the cause, or list the topic in topics.exclude if it was never mirrored.", Command: problem.Run("check"),
 	}

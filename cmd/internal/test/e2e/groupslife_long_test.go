@@ -17,6 +17,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupdelete"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
@@ -92,7 +93,7 @@ func (s *groupSite) whileMirrored() {
 		return s.judges(l, `^Not ready to fail over: .*group "life-ahead" would skip 9[78]0 records`)
 	}
 	v := ahead()
-	trouble := v.Troubles[slices.IndexFunc(v.Troubles, func(t verdict.Trouble) bool { return t.Kind == verdict.KindGroups })]
+	trouble := v.Troubles[slices.IndexFunc(v.Troubles, func(t problem.Problem) bool { return t.Kind == verdict.KindGroups })]
 	_, code := l.CLI(s.ctx, trouble.Command[1:]...)
 	require.Zero(t, code)
 	require.True(t, s.stands("life-ahead", 1, 20))

@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
@@ -151,7 +152,7 @@ func (c *lifeCase) holds(at, name string, partition int32, want ...string) {
 }
 
 // ready waits until the mirror has n troubles about deleted topics and is ready but for those, and returns them.
-func (c *lifeCase) ready(n int) (troubles []verdict.Trouble) {
+func (c *lifeCase) ready(n int) (troubles []problem.Problem) {
 	c.t.Helper()
 	var body string
 	defer func() { c.t.Log(body) }()
@@ -161,7 +162,7 @@ func (c *lifeCase) ready(n int) (troubles []verdict.Trouble) {
 		if json.Unmarshal([]byte(body), &v) != nil {
 			return false
 		}
-		troubles = slices.DeleteFunc(v.Troubles, func(t verdict.Trouble) bool {
+		troubles = slices.DeleteFunc(v.Troubles, func(t problem.Problem) bool {
 			matters := t.Kind == verdict.KindTopicDeleted || t.Blocks
 			return t.Mirror != c.mirror || !matters
 		})

@@ -272,7 +272,7 @@ func TestGates(t *testing.T) {
 		}
 	}
 	backlog := func(b verdict.Backlog) func(*rig) {
-		b.Why = verdict.Trouble{Cause: "the cause", Remedy: "Mend it.", Command: problem.Tool("how"), Where: []string{"orders-1"}}
+		b.Why = problem.Problem{Cause: "the cause", Remedy: "Mend it.", Command: problem.Tool("how"), Where: []string{"orders-1"}}
 		return func(r *rig) { r.progress.Backlog = b }
 	}
 	aligning := func(still time.Duration) func(*rig) {

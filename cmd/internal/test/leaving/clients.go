@@ -16,6 +16,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/detach/fill"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -206,7 +207,7 @@ func (s *migration) status(ctx context.Context) *verdict.Result {
 func (s *migration) awaitTrouble(ctx context.Context, kind, cause string) {
 	s.Helper()
 	s.until(ctx, "status says "+cause, func() bool {
-		return slices.ContainsFunc(s.status(ctx).Troubles, func(t verdict.Trouble) bool {
+		return slices.ContainsFunc(s.status(ctx).Troubles, func(t problem.Problem) bool {
 			return t.Kind == kind && regexp.MustCompile(cause).MatchString(t.Cause)
 		})
 	})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
+	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
@@ -34,9 +35,9 @@ func OffsetsComeBack(t testing.TB, on Env) {
 	for _, topic := range topics {
 		s.write(ctx, s.source, topic, 10, 20)
 	}
-	var found verdict.Trouble
+	var found problem.Problem
 	shifted := func() []string {
-		found = verdict.Trouble{}
+		found = problem.Problem{}
 		for _, trouble := range s.status(ctx).Troubles {
 			if trouble.Kind == verdict.KindShifted {
 				found = trouble
