@@ -54,7 +54,7 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			} else if check {
 				err = printJSON(cmd.OutOrStdout(), map[string]any{"verdict": o.Verdict})
 			}
-			ofLedger := func(t verdict.Trouble) bool { return t.Kind == verdict.KindLedger }
+			ofLedger := func(t problem.Problem) bool { return t.Kind == verdict.KindLedger }
 			switch {
 			case err != nil:
 				return err
@@ -159,7 +159,7 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	addTopics(a, got.Topics, 0, false)
 	// contradicted is true if it would be misleading to print "no partition needs attention". The table of partitions shows neither lag nor
 	// the problems that only other instances see. So check the verdict too, which has the problems of all instances.
-	contradicted := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
+	contradicted := slices.ContainsFunc(o.Verdict.Troubles, func(t problem.Problem) bool {
 		if t.Blocks && len(got.Topics) == 0 {
 			// A problem blocks a failover, and the output lists no failed topic that would explain the problem.
 			return true
