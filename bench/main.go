@@ -109,7 +109,7 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 	f.StringVar(&s.acks, "acks", or("BENCH_ACKS", "all"), "how Lockstep writes: all or leader (BENCH_ACKS)")
 	f.BoolVar(&s.profile, "profile", or("PROFILE", "0") != "0", "CPU profiles of Lockstep and flame graphs, beside the results (PROFILE=1)")
 	f.StringVar(&s.results, "results", filepath.Join("bench", "results"), "folder for results")
-	f.StringVar(&s.docs, "docs", "", "folder in which benchmarks.md and its charts are written from the results; empty: not")
+	f.StringVar(&s.docs, "docs", "", "folder for benchmarks.md; its tables and charts are written below -results; empty: no pages")
 	f.BoolVar(&onlyDocs, "only-docs", false, "measure nothing, write -docs")
 	f.StringVar(&s.givenBudget, "budget", or("BENCH_BUDGET", ""), "time for all; default: quick 5m, core 45m, others none (BENCH_BUDGET)")
 	if err := f.Parse(args); err != nil {
@@ -204,7 +204,7 @@ func parseOthers(list string) (out []scenario.Other, err error) {
 	return out, nil
 }
 
-// writeDocs makes the page from the results of all modes that are there; those
+// writeDocs makes the pages from the results of all modes that are there; those
 // of a quick run only when there is nothing better.
 func writeDocs(s settings) error {
 	if s.docs == "" {
@@ -227,7 +227,7 @@ func writeDocs(s settings) error {
 		}
 		runs = append(runs, r)
 	}
-	return report.Page(s.docs, runs)
+	return report.Page(s.docs, s.results, runs)
 }
 
 func resultFile(s settings, mode scenario.Mode) string {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
@@ -101,28 +102,25 @@ func TestErrorsOfOnePeer(t *testing.T) {
 
 // The benchmark pages are what the results say.
 func TestPageIsOfTheResults(t *testing.T) {
-	docs := t.TempDir()
-	require.NoError(t, writeDocs(settings{results: "results", docs: docs}))
-	for _, name := range []string{"benchmarks.md", "benchmarks/details.md", "benchmarks"} {
-		want, err := os.Stat(filepath.Join(docs, name))
+	docs, results := t.TempDir(), t.TempDir()
+	require.NoError(t, os.CopyFS(results, os.DirFS("results")))
+	require.NoError(t, os.RemoveAll(filepath.Join(results, "tables")))
+	require.NoError(t, writeDocs(settings{results: results, docs: docs}))
+
+	read := func(path ...string) string {
+		text, err := os.ReadFile(filepath.Join(path...))
 		require.NoError(t, err)
-		if want.IsDir() {
-			made, err := os.ReadDir(filepath.Join(docs, name))
-			require.NoError(t, err)
-			have, err := os.ReadDir(filepath.Join("..", "docs", "internals", name))
-			require.NoError(t, err)
-			require.Len(t, have, len(made))
-			for i := range made {
-				require.Equal(t, made[i].Name(), have[i].Name())
-			}
-			continue
-		}
-		made, err := os.ReadFile(filepath.Join(docs, name))
-		require.NoError(t, err)
-		have, err := os.ReadFile(filepath.Join("..", "docs", "internals", name))
-		require.NoError(t, err)
-		require.Equal(t, string(made), string(have), "run make bench-docs")
+		return string(text)
 	}
+	list := func(folder string) []string {
+		names, err := fs.Glob(os.DirFS(folder), "tables/*")
+		require.NoError(t, err)
+		return names
+	}
+	const remedy = "run make bench-docs"
+	require.Equal(t, read(docs, "benchmarks.md"), read("../docs/internals/benchmarks.md"), remedy)
+	require.Equal(t, read(results, "tables/details.md"), read("results/tables/details.md"), remedy)
+	require.Equal(t, list(results), list("results"), remedy)
 }
 
 // Another build of Lockstep takes part beside this tree's, and the page stays.

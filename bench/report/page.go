@@ -13,25 +13,25 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 )
 
-// Page writes benchmarks.md, and benchmarks/details.md with its charts, into the
-// folder docs, from one or several runs.
+// Page writes the summary benchmarks.md into the folder docs, from one or several runs. It replaces the subfolder tables of the folder
+// results with details.md and its charts.
 // Of a scenario that several have, the newest run counts; of
 // growth, the one that goes furthest; none on a busy machine in place of another.
-func Page(docs string, runs []*Run) error {
-	charts := filepath.Join(docs, "benchmarks")
-	if err := os.RemoveAll(charts); err != nil {
+func Page(docs, results string, runs []*Run) error {
+	tables := filepath.Join(results, "tables")
+	if err := os.RemoveAll(tables); err != nil {
 		return fmt.Errorf("benchmarks page: %w", err)
 	}
-	text, err := page(runs, func(s *Scenario) (string, error) { return s.Draw(charts) })
+	text, err := page(runs, func(s *Scenario) (string, error) { return s.Draw(tables) })
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(charts, 0o755); err != nil {
+	if err := errors.Join(os.MkdirAll(docs, 0o755), os.MkdirAll(tables, 0o755)); err != nil {
 		return fmt.Errorf("benchmarks page: %w", err)
 	}
 	if err := errors.Join(
 		os.WriteFile(filepath.Join(docs, "benchmarks.md"), []byte(summary(newest(runs))), 0o644),
-		os.WriteFile(filepath.Join(charts, "details.md"), []byte(text), 0o644),
+		os.WriteFile(filepath.Join(tables, "details.md"), []byte(text), 0o644),
 	); err != nil {
 		return fmt.Errorf("benchmarks page: %w", err)
 	}
@@ -90,14 +90,14 @@ func page(runs []*Run, chart func(*Scenario) (string, error)) (string, error) {
 	var b strings.Builder
 	b.WriteString(`# Benchmarks in detail
 
-These are the tables behind the [summary](../benchmarks.md). They compare Lockstep with its **peers**, the programs that people would use
-instead: MirrorMaker 2, a plain consumer and producer in Go ("kgo copier"), and HAProxy in front of a broker. Some tables also show a **limit**,
-such as a relay that only passes bytes on, which no mirror could reach.
+These are the tables behind the [summary](../../../docs/internals/benchmarks.md). They compare Lockstep with its **peers**, the programs
+that people would use instead: MirrorMaker 2, a plain consumer and producer in Go ("kgo copier"), and HAProxy in front of a broker. Some
+tables also show a **limit**, such as a relay that only passes bytes on, which no mirror could reach.
 
 Everything ran on one machine, so the absolute figures say little about yours, and the ratios say more.
-[Running the benchmarks](../benchmarking.md) describes the method. ` +
-		"`make bench-docs`" + ` generates this page from the newest results in
-` + "`bench/results/`" + `.
+[Running the benchmarks](../../../docs/internals/benchmarking.md) describes the method.
+` +
+		"`make bench-docs`" + ` generates this page from the newest results in ` + "`bench/results/`" + `.
 
 - In each round, Lockstep and its peers take turns with the same brokers and the same data. A ratio compares Lockstep with a peer in the same round,
   and is given only if there were at least five rounds. For CPU, memory and time, a ratio below 1 is good. For MB/s, a ratio above 1 is good.

@@ -189,14 +189,15 @@ func TestSaveAndLoad(t *testing.T) {
 
 func TestPage(t *testing.T) {
 	docs := filepath.Join(t.TempDir(), "docs")
+	stored := t.TempDir()
 	older := results()
 	older.Mode, older.Started = "full", time.Unix(1e8, 0)
 	newer := results()
 	for round := 4; round <= 6; round++ {
 		newer.Scenarios[0].Samples = append(newer.Scenarios[0].Samples, sample(round, Subject, 120, 1), sample(round, "kgo copier", 100, 2))
 	}
-	require.NoError(t, Page(docs, []*Run{newer, older}))
-	b, err := os.ReadFile(filepath.Join(docs, "benchmarks", "details.md"))
+	require.NoError(t, Page(docs, stored, []*Run{newer, older}))
+	b, err := os.ReadFile(filepath.Join(stored, "tables", "details.md"))
 	require.NoError(t, err)
 	text := string(b)
 	require.Contains(t, text, "load average 3.0 on 2 CPUs")
@@ -206,8 +207,8 @@ func TestPage(t *testing.T) {
 	require.Contains(t, text, "![X](x.svg)")
 	require.Contains(t, text, "- Nothing in these runs.")
 	require.NotContains(t, text, `Run "full"`, "a newer run has the same scenario")
-	svg(t, filepath.Join(docs, "benchmarks", "x.svg"), "kgo copier")
-	require.Error(t, Page(docs, nil))
+	svg(t, filepath.Join(stored, "tables", "x.svg"), "kgo copier")
+	require.Error(t, Page(docs, stored, nil))
 
 	empty := results()
 	empty.Started = time.Unix(2e9, 0)

@@ -139,7 +139,8 @@ The lowest and the highest round follow in parentheses.
 If a tuned MirrorMaker 2 took part, the ratio against it is given too.
 Brokers, clients and Lockstep shared one machine, so the ratios say more than the absolute figures.
 "kgo copier" is a plain consumer and producer in Go. See also
-[all tables and charts](benchmarks/details.md), [where Lockstep loses](benchmarks/details.md#where-lockstep-loses),
+[all tables and charts](../../bench/results/tables/details.md),
+[where Lockstep loses](../../bench/results/tables/details.md#where-lockstep-loses),
 [how to measure](benchmarking.md) and [what limits a large installation](scaling.md).
 
 ` + t.RenderMarkdown() + "\n\n")

@@ -19,7 +19,14 @@ const root = "../../../.."
 // pages returns the Markdown pages by their path from the root.
 func pages(t *testing.T) map[string]string {
 	t.Helper()
-	names := []string{"README.md", "CONTRIBUTING.md", "cmd/internal/test/e2e/CASES.md"}
+	names := []string{
+		"README.md",
+		"CONTRIBUTING.md",
+		"bench/results/tables/details.md",
+		"cmd/internal/test/e2e/CASES.md",
+		"cmd/internal/test/libraries/clients-moving.md",
+		"cmd/internal/test/libraries/holds.md",
+	}
 	names = append(names, subjectPages(t)...)
 	require.NoError(t, fs.WalkDir(os.DirFS(root), "docs", func(name string, _ fs.DirEntry, err error) error {
 		if filepath.Ext(name) == ".md" {

@@ -189,8 +189,6 @@ func TestEveryPageIsReachable(t *testing.T) {
 	}
 	visit("README.md")
 	for name := range all {
-		if strings.HasPrefix(name, "docs/") || strings.HasPrefix(name, "internal/") {
-			require.True(t, reached[name], "no link leads to %s", name)
-		}
+		require.True(t, reached[name], "no link leads to %s", name)
 	}
 }

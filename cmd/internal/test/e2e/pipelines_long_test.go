@@ -175,7 +175,7 @@ func TestAFailoverIsNoWorseThanAnOutage(t *testing.T) {
 		}
 		table += fmt.Sprintf("| %s | %s | %s |\n", p.library.Title(), strings.Join(ways, ", "), cells(p))
 	}
-	e2e.Publish(t, "reference/clients.md", "an outage", table)
+	e2e.Publish(t, "docs/reference/clients.md", "an outage", table)
 }
 
 // The wave's clients have a front of their own, and an attempt of their own fails it over.

@@ -11,13 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Publish writes a test's result into a page in docs, between two HTML comments that mark the place. It changes the page only if
-// UPDATE_GOLDEN is set and the test has passed.
+// Publish writes a test's result into a page, between two HTML comments that mark the place. page is a path from the repository's root.
+// Publish changes the page only if UPDATE_GOLDEN is set and the test has passed.
 func Publish(t *testing.T, page, story, result string) {
 	t.Log("\n" + result)
 	root, err := testkafka.Repository()
 	require.NoError(t, err)
-	path := filepath.Join(root, "docs", page)
+	path := filepath.Join(root, page)
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
 	begin, end := "<!-- the test of "+story+" writes from here -->\n", "<!-- to here -->"

@@ -97,7 +97,7 @@ func TestAHoldIsASlowFollower(t *testing.T) {
 		stories = append(stories, st)
 	}
 	both(func(s *side) { s.end(ctx) })
-	e2e.Publish(t, "internals/holds.md", "the holds", compare(t, sides[0], sides[1], stories))
+	e2e.Publish(t, "cmd/internal/test/libraries/holds.md", "the holds", compare(t, sides[0], sides[1], stories))
 }
 
 // withFollower starts a cluster whose broker 1 leads every partition and can't go on without broker 2. Only the groups that
@@ -281,7 +281,7 @@ func (s *side) describeGroup(ctx context.Context) int {
 // each second of the hold, and so a little more or less often.
 func more(front, real int) bool { return front > 0 && (real == 0 || front > real+real/2+2) }
 
-// knownToBeWorse names the differences that are not mended yet. docs/internals/holds.md has each with what is known of its cause.
+// knownToBeWorse names the differences that are not mended yet. holds.md has each with what is known of its cause.
 func knownToBeWorse(p part, st story, f fate) bool {
 	if st.title != fmt.Sprintf("%.0f s", longHold.Seconds()) {
 		return false

@@ -299,7 +299,7 @@ func TestASwitchIsNoWorseThanARollingRestart(t *testing.T) {
 			alike = nil
 		}
 	}
-	e2e.Publish(t, "reference/clients.md", "a rolling restart", table)
+	e2e.Publish(t, "docs/reference/clients.md", "a rolling restart", table)
 }
 
 // awaitReplicas waits until all replicas are in sync, as an operator does between two brokers.

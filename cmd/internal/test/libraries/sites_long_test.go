@@ -134,7 +134,7 @@ func TestLibrariesThroughASwitchAndALostSite(t *testing.T) {
 	s.planned(ctx, "planned switch", "--to standby")
 	s.lose(ctx, lostSite, "Moved to standby: a failover now loses")
 	s.end(ctx)
-	e2e.Publish(t, "internals/clients-moving.md", "a switch and a lost site", s.judge())
+	e2e.Publish(t, "cmd/internal/test/libraries/clients-moving.md", "a switch and a lost site", s.judge())
 }
 
 // Every library moves in a wave, ahead of its input, which then follows.
@@ -146,7 +146,7 @@ func TestLibrariesThroughAWave(t *testing.T) {
 	s.planned(ctx, "their wave's switch", "--to standby --mirror apps")
 	s.planned(ctx, "their input's switch", "--to standby")
 	s.end(ctx)
-	e2e.Publish(t, "internals/clients-moving.md", "a wave", s.judge())
+	e2e.Publish(t, "cmd/internal/test/libraries/clients-moving.md", "a wave", s.judge())
 }
 
 func TestLibrariesLoseNothingWithTheirSite(t *testing.T) {
@@ -157,7 +157,7 @@ func TestLibrariesLoseNothingWithTheirSite(t *testing.T) {
 	begin(ctx, s.cast)
 	s.lose(ctx, lostProtected, "Transactions are protected")
 	s.end(ctx)
-	e2e.Publish(t, "internals/clients-moving.md", "a lost site with zero loss", s.judge())
+	e2e.Publish(t, "cmd/internal/test/libraries/clients-moving.md", "a lost site with zero loss", s.judge())
 }
 
 // judge fails the test for whatever the manual doesn't allow, and returns a table of what the libraries have met.
