@@ -59,8 +59,11 @@ func (r *release) companions(ctx context.Context, binaries []*binary) ([]file, e
 		name := filepath.Base(unit)
 		files = append(files, file{name, unitDir + "/" + name, 0o644, read(unit)})
 	}
-	// Error messages and the example configuration name pages of the manual, and those link to the subjects' READMEs.
-	for _, page := range slices.Concat(glob("docs/*.md"), glob("docs/*.svg"), glob("docs/*/*.md"), glob("internal/*/README.md")) {
+	// Error messages and the example configuration name pages of the manual. Those link to the subjects' READMEs, and to the pages about
+	// the client libraries.
+	manual := slices.Concat(glob("docs/*.md"), glob("docs/*.svg"), glob("docs/*/*.md"))
+	linked := slices.Concat(glob("internal/*/README.md"), glob("cmd/internal/test/libraries/*.md"))
+	for _, page := range slices.Concat(manual, linked) {
 		files = append(files, file{page, docDir + "/" + page, 0o644, read(page)})
 	}
 	return files, errors.Join(errs...)
