@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
@@ -25,7 +26,7 @@ const (
 // triedCommand holds the time and the output of a command that the simulated operator has run on Lockstep's advice.
 type triedCommand struct {
 	at  time.Time
-	out commandOutput
+	out operator.Output
 }
 
 // triedCommands maps each suggested command that the simulated operator has run since the faults ended to its result. It keeps the operator
@@ -49,19 +50,19 @@ func (r *run) followAdvice(ctx context.Context, before triedCommands, blockers [
 				r.Logf("%s", c.text)
 				out := r.operate(ctx, c.at.instances[0], line)
 				before[key] = (triedCommand{time.Now(), out})
-				if out.code == 2 {
-					return plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out)
+				if out.Code == operator.WrongUsage {
+					return plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out.OneLine())
 				}
 				return nil
-			case strings.Contains(t.out.stderr, "has not answered since this instance started"):
+			case strings.Contains(t.out.Stderr, "has not answered since this instance started"):
 				// Another instance gave the advice. This instance has only just started, and says to run the command again. The caller's
 				// timeout limits the retries.
 				r.Count(plot.Excuses, "advice is run at an instance that has only just started", 1)
 				delete(before, key)
-			case t.out.code != 0 && time.Since(t.at) > staleAdvice:
-				return plot.Faultf("advice fails", "%s\n`%s`: %v", c.text, line, t.out)
+			case t.out.Code != 0 && time.Since(t.at) > staleAdvice:
+				return plot.Faultf("advice fails", "%s\n`%s`: %v", c.text, line, t.out.OneLine())
 			case time.Since(t.at) > slowAdvice:
-				return plot.Faultf("advice doesn't help", "%s\n`%s`: %v", c.text, line, t.out)
+				return plot.Faultf("advice doesn't help", "%s\n`%s`: %v", c.text, line, t.out.OneLine())
 			}
 		}
 	}
@@ -92,7 +93,7 @@ func (r *run) switchWhenReady(ctx context.Context, at *instance, line string) er
 
 // excuseOpenTxn reports whether a switch was given up because of a transaction that a client kept open on purpose or abandoned during a
 // fault. If so, it counts the excuse.
-func (r *run) excuseOpenTxn(began time.Time, rep switchReport) bool {
+func (r *run) excuseOpenTxn(began time.Time, rep operator.SwitchReport) bool {
 	open := r.disturbances.anySince(began, causedBy(keptOpen)) || r.disturbances.anySince(began.Add(-transactionTimeout), anyFault)
 	if !open || !strings.Contains(rep.Why, "did not end within") {
 		return false

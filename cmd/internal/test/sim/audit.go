@@ -96,8 +96,8 @@ func (r *run) auditCopy(ctx context.Context, shown topicContents) error {
 	r.Count(plot.Events, "a record is audited", len(shown))
 	follower := r.other(r.inUse())
 	if r.Has("sites") { // no listener serves the destination's copy
-		if out := r.shell(ctx, follower.instances[0], "lockstep verify --caught-up"); out.code != 0 {
-			return plot.Faultf("the copy differs", "%v", out)
+		if out := r.shell(ctx, follower.instances[0], "lockstep verify --caught-up"); out.Code != 0 {
+			return plot.Faultf("the copy differs", "%v", out.OneLine())
 		}
 		return nil
 	}

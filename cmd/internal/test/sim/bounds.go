@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -16,17 +17,6 @@ import (
 
 // This file checks each bound on the loss that a verdict shows against the clusters' disks, whatever the verdict's state. A record that one
 // cluster acknowledged before the bound must also be on the other cluster, in whichever direction it is mirrored.
-
-// verdictBounds holds the two upper bounds that a verdict gives, in seconds: how much data a failover would lose, and how far consumer
-// groups would go back. A verdict has them overall, and for each mirror and wave.
-type verdictBounds struct {
-	LossSeconds       float64 `json:"loss_seconds"`
-	GroupsBackSeconds float64 `json:"groups_back_seconds"`
-}
-
-func (v verdict) ago(seconds float64) time.Time {
-	return v.At.Add(-time.Duration(seconds * float64(time.Second)))
-}
 
 // boundsChecker holds the state with which the simulation checks a verdict's bounds on data loss against the clusters' disks. The embedded
 // Turn is the lock for all fields.
@@ -157,15 +147,15 @@ func (t *boundsChecker) abandonedWith(on *site, w write) bool {
 }
 
 // checkBounds checks the bounds in a verdict that an instance has just returned. A wrong bound fails the history.
-func (r *run) checkBounds(ctx context.Context, from *instance, v verdict) {
+func (r *run) checkBounds(ctx context.Context, from *instance, v operator.Verdict) {
 	r.bounds.withLock(ctx, func() {
 		acknowledged := r.observed.acknowledgedAfter(r.bounds.acksLoaded)
 		r.bounds.acksLoaded += len(acknowledged)
 		r.bounds.unconfirmed = append(r.bounds.unconfirmed, acknowledged...)
-		err := r.checkLossBound(v, v.verdictBounds, "")
+		err := r.checkLossBound(v, v.Bounds, "")
 		for _, m := range v.Mirrors {
 			if err == nil && len(v.Mirrors) > 1 {
-				err = r.checkLossBound(v, m.verdictBounds, m.Name)
+				err = r.checkLossBound(v, m.Bounds, m.Name)
 			}
 		}
 		if err == nil {
@@ -179,12 +169,12 @@ func (r *run) checkBounds(ctx context.Context, from *instance, v verdict) {
 }
 
 // checkLossBound checks the bound on the lost records of one wave, or of all topics if wave is empty.
-func (r *run) checkLossBound(v verdict, f verdictBounds, wave string) error {
+func (r *run) checkLossBound(v operator.Verdict, f operator.Bounds, wave string) error {
 	if f.LossSeconds < 0 {
 		return nil
 	}
 	r.Count(plot.Events, "a bound on the loss is held against the disks", 1)
-	t, bound := &r.bounds, v.ago(f.LossSeconds)
+	t, bound := &r.bounds, v.Ago(f.LossSeconds)
 	var still []write
 	for _, w := range t.unconfirmed {
 		if !w.outcomeAt.Before(bound) {
@@ -242,7 +232,7 @@ func (r *run) mayBeBuffered(source *site, w write) bool {
 
 // checkGroupsBound checks the bound on the application's committed offsets. It skips histories with waves, in which a group can be on a
 // different cluster from its topic.
-func (r *run) checkGroupsBound(v verdict) error {
+func (r *run) checkGroupsBound(v operator.Verdict) error {
 	t := &r.bounds
 	unsalvaged := slices.ContainsFunc(t.abandoned, func(g *abandonedCluster) bool { return g.until.IsZero() })
 	if r.Has("waves") || unsalvaged || t.emptied != nil {
@@ -254,7 +244,7 @@ func (r *run) checkGroupsBound(v verdict) error {
 		further.offsets[p] = max(onOld[p], onNew[p])
 	}
 	t.commits = append(t.commits, further)
-	bound := v.ago(v.GroupsBackSeconds)
+	bound := v.Ago(v.GroupsBackSeconds)
 	n := slices.IndexFunc(t.commits, func(c commitSnapshot) bool { return !c.at.Before(bound) })
 	if v.GroupsBackSeconds < 0 || n < 1 {
 		return nil

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
@@ -30,9 +31,9 @@ func (r *run) beginLoss(ctx context.Context, at *instance, lost *site) *loss {
 		v, err := r.verdictAt(ctx, at)
 		l.protectedTxns = v.ZeroLoss.Transactions.Protected
 		l.unready = err != nil || v.State != "ready"
-		l.protected = v.ZeroLoss.protectedTopics()
+		l.protected = v.ZeroLoss.ProtectedTopics()
 		if err == nil && v.State == "ready" {
-			l.safeUntil, l.statements = v.copiedUntil(), v.Text
+			l.safeUntil, l.statements = copiedUntil(v), v.Text
 		}
 	}
 	l.began = time.Now()
@@ -101,7 +102,7 @@ func (r *run) failOver(ctx context.Context, l *loss, to *site) error {
 		line = "lockstep switch --mirror " + mirrorName + " --json --lost --to " + to.name
 	}
 	r.bounds.markAbandoned(ctx, r.other(to))
-	var rep switchReport
+	var rep operator.SwitchReport
 	if err := plot.Poll(ctx, 2*time.Second, func() error {
 		rep = r.trySwitch(ctx, to.instances[0], line)
 		if rep.Outcome != "switched" {
@@ -226,8 +227,8 @@ func (r *run) appendLate(ctx context.Context) error {
 	if _, err := r.export(ctx, at, "late"); err != nil {
 		return err
 	}
-	if out := r.operate(ctx, at, "lockstep late append --all"); out.code != 0 {
-		return plot.Faultf("diverged records can't be appended", "%v", out)
+	if out := r.operate(ctx, at, "lockstep late append --all"); out.Code != 0 {
+		return plot.Faultf("diverged records can't be appended", "%v", out.OneLine())
 	}
 	return nil
 }
@@ -263,8 +264,8 @@ func (r *run) restoreDiverged(ctx context.Context) error {
 		if err != nil || file == "" {
 			return err
 		}
-		if out := r.operate(ctx, r.new.instances[0], "lockstep diverged import --all --input "+file); out.code != 0 {
-			return plot.Final(plot.Faultf("diverged records can't be imported", "%v", out))
+		if out := r.operate(ctx, r.new.instances[0], "lockstep diverged import --all --input "+file); out.Code != 0 {
+			return plot.Final(plot.Faultf("diverged records can't be imported", "%v", out.OneLine()))
 		}
 		return nil
 	}
@@ -277,8 +278,8 @@ func (r *run) restoreDiverged(ctx context.Context) error {
 // records.
 func (r *run) export(ctx context.Context, at *instance, verb string) (file string, _ error) {
 	file = filepath.Join(at.dir, fmt.Sprintf("%s-%d.jsonl", verb, time.Now().UnixMilli()))
-	if out := r.operate(ctx, at, "lockstep "+verb+" export --all --output "+file); out.code != 0 {
-		return "", plot.Faultf("`"+verb+" export` fails", "%v", out)
+	if out := r.operate(ctx, at, "lockstep "+verb+" export --all --output "+file); out.Code != 0 {
+		return "", plot.Faultf("`"+verb+" export` fails", "%v", out.OneLine())
 	}
 	text, err := os.ReadFile(file)
 	if err != nil || len(text) == 0 {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
@@ -68,7 +69,7 @@ func (h *hastyOperator) pollVerdicts(i *instance) {
 
 // onSwitchReport runs the commands that a switch's report suggests. After a successful switch, it also restores the diverged records from
 // the former source, which is the next step of a migration. h may be nil.
-func (h *hastyOperator) onSwitchReport(at *instance, rep switchReport, printed string) {
+func (h *hastyOperator) onSwitchReport(at *instance, rep operator.SwitchReport, printed string) {
 	if h == nil {
 		return
 	}
@@ -104,9 +105,9 @@ func needsHumanDecision(line string) bool {
 
 // runSuggested starts the Lockstep commands that text suggests, all at the same time.
 func (h *hastyOperator) runSuggested(at *instance, text string) {
-	for _, m := range regexp.MustCompile("`(lockstep [a-z][^`\n]*)`").FindAllStringSubmatch(text, -1) {
-		line := m[1]
-		if !needsHumanDecision(line) && h.isDue(at, line) {
+	verbOnOneLine := regexp.MustCompile(`^lockstep [a-z].*$`)
+	for _, line := range operator.SuggestedCommands(text) {
+		if verbOnOneLine.MatchString(line) && !needsHumanDecision(line) && h.isDue(at, line) {
 			h.working.Go(func() { h.runCommand(at, line) })
 		}
 	}
@@ -141,10 +142,10 @@ func (h *hastyOperator) runCommand(at *instance, line string) {
 	}
 	out := h.operate(ctx, at, line)
 	h.Count(plot.Events, "the hasty operator runs a command", 1)
-	if out.code == 2 {
-		h.observed.fail(plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out))
+	if out.Code == operator.WrongUsage {
+		h.observed.fail(plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out.OneLine()))
 	}
-	h.runSuggested(at, out.stdout+out.stderr)
+	h.runSuggested(at, out.Stdout+out.Stderr)
 	switch verb := strings.Fields(line)[1]; verb {
 	case "late":
 		h.tryRestore(ctx, func() error { return h.appendLate(ctx) })

@@ -74,8 +74,8 @@ func (r *run) runLedgerCommands(ctx context.Context, lines ...string) error {
 		if r.Has("sites") {
 			line += " --cluster " + newSite
 		}
-		if out := r.operate(ctx, r.new.instances[0], line); out.code != 0 {
-			return plot.Faultf("a ledger can't be brought back", "`%s`: %v", line, out)
+		if out := r.operate(ctx, r.new.instances[0], line); out.Code != 0 {
+			return plot.Faultf("a ledger can't be brought back", "`%s`: %v", line, out.OneLine())
 		}
 	}
 	return nil

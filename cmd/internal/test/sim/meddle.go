@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -66,7 +67,7 @@ func (r *run) meddle(ctx context.Context, s plot.Step) error {
 const topicDiscoveryTime = 35 * time.Second
 
 // checkMeddleResult compares the switch's report with what the clients can read afterwards.
-func (r *run) checkMeddleResult(ctx context.Context, m world.Meddling, got world.MeddleResult, rep switchReport) error {
+func (r *run) checkMeddleResult(ctx context.Context, m world.Meddling, got world.MeddleResult, rep operator.SwitchReport) error {
 	if rep.Outcome != "switched" && rep.Outcome != "given_up" {
 		return plot.Faultf("a switch that was ready is "+rep.Outcome, "%s", rep.Why)
 	}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 )
 
 // location identifies a record by its topic, partition and offset.
@@ -76,7 +78,7 @@ type loss struct {
 
 	protected      []string // the topics that the verdict before the loss called protected
 	protectedTxns  bool     // that verdict also called transactions protected
-	reported       reportZeroLoss
+	reported       operator.ReportZeroLoss
 	noLiftSince    time.Time // the report's guarantee assumes that no hold was lifted after this time
 	unreportedLift bool      // a hold was lifted after noLiftSince
 }

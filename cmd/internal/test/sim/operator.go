@@ -4,93 +4,48 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// These types decode the parts of Lockstep's JSON output that an operator reads. They are separate from Lockstep's own types, so that a
-// change to those types can't change what is checked.
-type (
-	// verdict is the decoded JSON of an instance's verdict: whether a failover is possible, what it would lose, and which problems exist.
-	verdict struct {
-		At          time.Time
-		State, Text string
-		Command     string
-		Next        struct{ Text, Command string }
-		verdictBounds
-		Mirrors []struct {
-			Name string
-			verdictBounds
-		}
-		ZeroLoss verdictZeroLoss `json:"zero_loss"`
-		Troubles []struct {
-			Kind, Title, Cause, Remedy, Command string
-			Blocks                              bool
-			Where                               []string
-		}
-	}
-	// checkResult is the decoded JSON output of `lockstep switch --check`: whether a switch is ready, and the result of each gate.
-	checkResult struct {
-		Ready   bool
-		Verdict string
-		Gates   []struct{ Name, Level, Text, Remedy string }
-	}
-	// switchReport is the decoded JSON output of `lockstep switch`: how the switch ended, and which records may be missing.
-	switchReport struct {
-		State, Outcome, Why, Data string
-		Warnings                  []string
-		ZeroLoss                  reportZeroLoss `json:"zero_loss"`
-	}
-)
-
 // copiedUntil returns the time up to which a green verdict guarantees that all records are copied.
-func (v verdict) copiedUntil() time.Time {
+func copiedUntil(v operator.Verdict) time.Time {
 	if v.LossSeconds < 0 {
 		return time.Time{}
 	}
-	return v.ago(v.LossSeconds)
-}
-
-// commandOutput holds what a Lockstep command has printed, and its exit code.
-type commandOutput struct {
-	stdout, stderr string
-	code           int
-}
-
-func (o commandOutput) String() string {
-	return strings.Join(strings.Fields(o.stdout+" "+o.stderr), " ")
+	return v.Ago(v.LossSeconds)
 }
 
 // shell runs a command in the folder of an instance.
-func (r *run) shell(ctx context.Context, at *instance, line string) (o commandOutput) {
-	o.stdout, o.stderr, o.code = r.w.Shell(ctx, r.operatorHost, at.dir, line)
+func (r *run) shell(ctx context.Context, at *instance, line string) (o operator.Output) {
+	o.Stdout, o.Stderr, o.Code = r.w.Shell(ctx, r.operatorHost, at.dir, line)
 	return o
 }
 
 // operate runs a command that changes something, and logs and counts the command.
-func (r *run) operate(ctx context.Context, at *instance, line string) commandOutput {
+func (r *run) operate(ctx context.Context, at *instance, line string) operator.Output {
 	if strings.HasPrefix(line, "lockstep ledger ") {
 		// A concurrent ledger command would fence the first, which would then have to be run again.
 		if r.ledgerLock.Acquire(ctx) != nil {
-			return commandOutput{stderr: "interrupted before it began", code: 1}
+			return operator.Output{Stderr: "interrupted before it began", Code: 1}
 		}
 		defer r.ledgerLock.Release()
 	}
 	out := r.shell(ctx, at, line)
-	r.Logf("at %s, `%s` has the exit code %d: %.500s", at.name, line, out.code, out)
+	r.Logf("at %s, `%s` has the exit code %d: %.500s", at.name, line, out.Code, out.OneLine())
 	verb, _, _ := strings.Cut(strings.TrimPrefix(line, "lockstep "), " --")
 	r.Count(plot.Commands, verb, 1)
 	return out
 }
 
-func (r *run) verdictAt(ctx context.Context, i *instance) (v verdict, err error) {
+func (r *run) verdictAt(ctx context.Context, i *instance) (v operator.Verdict, err error) {
 	err = i.get(ctx, r.operatorHost, 10*time.Second, "/v1/verdict", &v)
 	if err == nil {
 		r.checkBounds(ctx, i, v)
@@ -114,8 +69,11 @@ type blocker struct {
 // remedyCommands returns the commands in the blocker's text that change something, and that the simulated operator is willing to run. The
 // operator never forces a switch, gives up a source that responds, deletes a topic, or forgets an instance that will return.
 func (c blocker) remedyCommands() (lines []string) {
-	for _, m := range regexp.MustCompile("`(lockstep (?:failback|recopy|start|resume|recover|groups sync|ledger)[^`]*)`").FindAllStringSubmatch(c.text, -1) {
-		lines = append(lines, m[1])
+	remedy := regexp.MustCompile("^lockstep (?:failback|recopy|start|resume|recover|groups sync|ledger)")
+	for _, line := range operator.SuggestedCommands(c.text) {
+		if remedy.MatchString(line) {
+			lines = append(lines, line)
+		}
 	}
 	return lines
 }
@@ -134,9 +92,7 @@ func (r *run) findBlockers(ctx context.Context) (all []blocker, _ error) {
 		before := len(all)
 		for _, t := range v.Troubles {
 			if r.needsAction(t.Blocks, t.Kind, t.Command) {
-				all = append(all, blocker{
-					i.site, t.Kind, fmt.Sprintf("%s says: %s: %s. `%s` %s", i.name, t.Title, t.Cause, t.Command, t.Remedy),
-				})
+				all = append(all, blocker{i.site, t.Kind, i.name + " says: " + t.Message()})
 			}
 		}
 		if v.Command == "lockstep failback --all" {
@@ -145,7 +101,7 @@ func (r *run) findBlockers(ctx context.Context) (all []blocker, _ error) {
 		switch {
 		case i.site != follower && !r.Has("sites"):
 		case v.State == "ready":
-			r.copiedUntil = v.copiedUntil()
+			r.copiedUntil = copiedUntil(v)
 		case len(all) == before:
 			all = append(all, blocker{i.site, "the verdict is " + v.State, i.name + " says: " + v.Text})
 		}
@@ -158,10 +114,10 @@ func (r *run) findBlockers(ctx context.Context) (all []blocker, _ error) {
 		return all, nil
 	}
 
-	var g checkResult
+	var g operator.CheckResult
 	out := r.shell(ctx, r.new.instances[0], r.switchLine()+" --check")
-	if err := json.Unmarshal([]byte(out.stdout), &g); err != nil {
-		return nil, plot.Faultf("the check gives no answer", "%v", out)
+	if err := json.Unmarshal([]byte(out.Stdout), &g); err != nil {
+		return nil, plot.Faultf("the check gives no answer", "%v", out.OneLine())
 	}
 	for _, g := range g.Gates {
 		if g.Level == "no" {
@@ -169,7 +125,7 @@ func (r *run) findBlockers(ctx context.Context) (all []blocker, _ error) {
 			if strings.Contains(g.Remedy, r.old.address+":"+adminPort) {
 				at = r.old
 			}
-			all = append(all, blocker{at, "gate " + g.Name, g.Text + ". " + g.Remedy})
+			all = append(all, blocker{at, "gate " + g.Name, g.Message()})
 		}
 	}
 	return all, nil
@@ -228,16 +184,16 @@ func (r *run) switchLine() string {
 }
 
 // trySwitch runs a switch command, and returns its report. If the command prints no report, the result has the command's output in Why.
-func (r *run) trySwitch(ctx context.Context, at *instance, line string) (rep switchReport) {
+func (r *run) trySwitch(ctx context.Context, at *instance, line string) (rep operator.SwitchReport) {
 	r.workload.speedUp(400 * time.Millisecond)
 	out := r.shell(ctx, at, line)
-	if json.Unmarshal([]byte(out.stdout), &rep) != nil {
-		rep.Outcome, rep.Why = "no report", out.String()
+	if json.Unmarshal([]byte(out.Stdout), &rep) != nil {
+		rep.Outcome, rep.Why = "no report", out.OneLine()
 	}
-	r.Logf("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
+	r.Logf("%s", rep.Summary())
 	r.Count(plot.Commands,
 		strings.Replace(strings.TrimPrefix(line, "lockstep "), " --mirror "+mirrorName+" --json", "", 1)+": "+rep.Outcome, 1)
-	r.hasty.onSwitchReport(at, rep, out.stdout)
+	r.hasty.onSwitchReport(at, rep, out.Stdout)
 	return rep
 }
 
@@ -318,7 +274,7 @@ func (r *run) awaitAttempt(ctx context.Context) error {
 	r.attemptPending = false
 	backoff.Sleep(ctx, 3*time.Second) // a fault may have delayed the command until now
 	return plot.Poll(ctx, time.Second, func() error {
-		var rep switchReport
+		var rep operator.SwitchReport
 		if err := r.new.instances[0].get(ctx, r.operatorHost, 10*time.Second, "/v1/switch?mirror="+r.attemptOf, &rep); errors.Is(err, plot.ErrNotFound) {
 			return nil
 		} else if err != nil || rep.Outcome == "running" {
@@ -362,14 +318,14 @@ func (r *run) detach(ctx context.Context, s plot.Step) error {
 	}
 	r.workload.speedUp(time.Second)
 	out := r.operate(ctx, r.new.instances[0], "lockstep detach --all")
-	r.detached = out.code == 0
+	r.detached = out.Code == 0
 	if !r.detached {
 		r.Count(plot.Events, "a detach is refused", 1)
 		return nil
 	}
-	switch named := regexp.MustCompile(eventsTopic + `[a-z, ]*: a reader that begins at the start`).MatchString(out.String()); {
+	switch named := regexp.MustCompile(eventsTopic + `[a-z, ]*: a reader that begins at the start`).MatchString(out.OneLine()); {
 	case named && !r.shifted:
-		return plot.Faultf("a detach names a shifted copy that no verdict had named", "%v", out)
+		return plot.Faultf("a detach names a shifted copy that no verdict had named", "%v", out.OneLine())
 	case r.shifted:
 		r.Count(plot.Events, "a copy is detached that the verdict has called shifted", 1)
 	}
@@ -401,8 +357,8 @@ func (r *run) runTestCommand(ctx context.Context, s plot.Step, line string) erro
 		return errNothingToDo
 	}
 	r.workload.speedUp(200 * time.Millisecond)
-	if out := r.operate(ctx, at, line); out.code != 0 {
-		return plot.Faultf("`"+s.Verb+"` fails although all is well", "%v", out)
+	if out := r.operate(ctx, at, line); out.Code != 0 {
+		return plot.Faultf("`"+s.Verb+"` fails although all is well", "%v", out.OneLine())
 	}
 	return nil
 }

@@ -8,13 +8,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// txnGuarantee is the part of a verdict's or a switch report's JSON that says whether zero_loss keeps transactions whole through a
-// failover.
-type txnGuarantee struct {
-	Protected, Whole, Conditional bool
-	Cause                         string
-}
-
 func (r *run) countTxnGuarantee(l *loss) {
 	switch t := l.reported.Transactions; {
 	case t.Whole:

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
@@ -29,39 +30,6 @@ func (r *run) zeroLossKey() string {
 		return ", zero_loss: {topics: [" + eventsTopic + ", " + ordersTopic + "], without_standby: go_on}"
 	}
 	return ", zero_loss: {topics: [" + eventsTopic + ", " + ordersTopic + "]}"
-}
-
-type (
-	// verdictZeroLoss is the zero_loss section of a verdict's JSON. It says which topics are protected, and whether transactions are.
-	verdictZeroLoss struct {
-		Topics []struct {
-			Topic     string
-			Protected bool
-		}
-		Transactions txnGuarantee
-	}
-	// reportZeroLoss is the zero_loss section in the JSON report of a switch. It says which protected topics are complete after a failover,
-	// which offsets were lost, and what is unknown.
-	reportZeroLoss struct {
-		Whole, Undecided []string
-		Conditional      bool
-		Lost             []struct {
-			Topic     string
-			Partition int32
-			From      int64
-		}
-		Unknown      []struct{ Topic, Cause string }
-		Transactions txnGuarantee
-	}
-)
-
-func (p verdictZeroLoss) protectedTopics() (topics []string) {
-	for _, t := range p.Topics {
-		if t.Protected {
-			topics = append(topics, t.Topic)
-		}
-	}
-	return topics
 }
 
 // lift runs `lockstep lift`, so that the clients continue without the other cluster, whether that cluster is down or not.
@@ -152,7 +120,7 @@ func (r *run) hang(ctx context.Context, _ plot.Step) error {
 }
 
 // storeZeroLoss stores in l what the failover's report says about protected topics.
-func (r *run) storeZeroLoss(l *loss, rep switchReport) {
+func (r *run) storeZeroLoss(l *loss, rep operator.SwitchReport) {
 	if !r.Has("zero") || rep.Data == "" {
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
@@ -20,11 +21,11 @@ func (r *run) switchBackWithoutPeer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var rep switchReport
+	var rep operator.SwitchReport
 	if err := poll(ctx, func() error {
-		var g gateResults
+		var g operator.CheckResult
 		out := r.processes[first].shell(ctx, r.switchLine()+" --check")
-		if err := json.Unmarshal([]byte(out.stdout), &g); err != nil {
+		if err := json.Unmarshal([]byte(out.Stdout), &g); err != nil {
 			return plot.Final(plot.Faultf("the check gives no answer", "%v", out))
 		}
 		if stay, err := r.shouldStay(g, differing); stay || err != nil {
@@ -75,7 +76,7 @@ func (r *run) topicsDifferingOnOld(ctx context.Context) (topics []string, _ erro
 // shouldStay reports whether a gate mentions one of the topics that really differ on the old cluster. If the gates only warn, they must
 // mention every such topic, or shouldStay returns a fault. A refusal may mention just one topic, because no further gates are checked after
 // a refusal.
-func (r *run) shouldStay(g gateResults, differing []string) (stay bool, _ error) {
+func (r *run) shouldStay(g operator.CheckResult, differing []string) (stay bool, _ error) {
 	unnamed, reason := slices.Clone(differing), ""
 	for _, one := range g.Gates {
 		named := func(topic string) bool { return strings.Contains(one.Text, topic) }

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
@@ -79,8 +80,8 @@ func (r *run) command(ctx context.Context, s plot.Step) error {
 	}
 	line := fmt.Sprintf("lockstep %s --topic %s", s.Verb, s.Args[0])
 	out := r.runCommand(ctx, p, line)
-	if out.code != 0 && out.code != 1 {
-		return plot.Faultf(s.Verb+" does not end", "`%s` has the exit code %d:\n%v", line, out.code, out)
+	if out.Code != 0 && out.Code != 1 {
+		return plot.Faultf(s.Verb+" does not end", "`%s` has the exit code %d:\n%v", line, out.Code, out)
 	}
 	if _, already := r.failedOver[s.Args[0]]; s.Verb == "stop" && !already {
 		r.failedOver[s.Args[0]] = r.expected().topics[s.Args[0]].id
@@ -142,7 +143,7 @@ func (r *run) crashSwitch(ctx context.Context, s plot.Step) error {
 	if err != nil {
 		return err
 	}
-	var rep switchReport
+	var rep operator.SwitchReport
 	if err := poll(ctx, func() error {
 		err := r.processes[first].get(ctx, "/v1/switch?mirror="+r.name, &rep)
 		switch {

@@ -8,10 +8,10 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 )
@@ -196,15 +196,7 @@ func (p *process) get(ctx context.Context, path string, result any) error {
 	return plot.Get(ctx, p.web, "http://"+p.addr(adminPort)+path, result)
 }
 
-// output is the result of a lockstep command that the test has run: its standard output, its standard error and its exit code.
-type output struct {
-	stdout, stderr string
-	code           int // -1 if the command was killed or could not be started
-}
-
-func (o output) String() string { return strings.TrimSpace(o.stdout + "\n" + o.stderr) }
-
 // shell runs a command line that begins with "lockstep ", in the folder that has the process's configuration file, as an operator would.
-func (p *process) shell(ctx context.Context, line string) output {
+func (p *process) shell(ctx context.Context, line string) operator.Output {
 	return p.machine.shell(ctx, p.dir, line)
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
@@ -35,7 +36,7 @@ func (r *run) lose(ctx context.Context, s plot.Step) error {
 	if err := r.processes[peer].kill(); err != nil {
 		return err
 	}
-	var rep switchReport
+	var rep operator.SwitchReport
 	lost := " --source-lost"
 	if r.Has(sites) {
 		lost = " --lost"
@@ -99,10 +100,6 @@ func (r *run) snapshotsSince(t time.Time) []timedSnapshot {
 	return r.snapshots[max(i-1, 0):]
 }
 
-func (v verdict) ago(seconds float64) time.Time {
-	return v.At.Add(-time.Duration(seconds * float64(time.Second)))
-}
-
 // mustBeMirrored reports whether Lockstep must have noticed a partition by now, and so must be mirroring it.
 func mustBeMirrored(unseen map[string]topicChange, topic string, partition int32) bool {
 	c, ok := unseen[topic]
@@ -111,7 +108,7 @@ func mustBeMirrored(unseen map[string]topicChange, topic string, partition int32
 
 // warnsOfUncopied reports whether a switch's report warns that a topic's records of any age may be missing. The report's bound on the loss
 // then doesn't apply to the topic.
-func (rep switchReport) warnsOfUncopied(topic string) bool {
+func warnsOfUncopied(rep operator.SwitchReport, topic string) bool {
 	uncopied := regexp.MustCompile(`of any age may be missing[^:]*: (topic [^.]*\b` + topic +
 		`\b|\d+ topics, such as)|For partition [^.]*\b` + topic + `-`)
 	return uncopied.MatchString(rep.Data)
@@ -125,14 +122,14 @@ func (r *run) checkLostRecord(
 	topic string,
 	partition int32,
 	lost oracle.Rec,
-	v verdict,
-	rep switchReport,
+	v operator.Verdict,
+	rep operator.SwitchReport,
 ) {
 	for who, until := range bounds {
 		then := r.snapshotsSince(until)[0]
 		switch {
 		case then.topics[topic].id != c.want.topics[topic].id, lost.Offset >= then.partition(topic, partition).end:
-		case who == "the report" && rep.warnsOfUncopied(topic):
+		case who == "the report" && warnsOfUncopied(rep, topic):
 			r.excuse("a report names a topic that nothing has copied")
 		default:
 			c.addDifference("more is lost than "+who+" says",
@@ -144,10 +141,10 @@ func (r *run) checkLostRecord(
 
 // checkRecordsAfterLoss checks that the front has a prefix of each of the plain cluster's logs. The prefix must include all records that
 // the verdict and the switch's report have declared safe.
-func (r *run) checkRecordsAfterLoss(c *comparison, unseen map[string]topicChange, v verdict, rep switchReport) {
+func (r *run) checkRecordsAfterLoss(c *comparison, unseen map[string]topicChange, v operator.Verdict, rep operator.SwitchReport) {
 	bounds := map[string]time.Time{}
 	if v.LossSeconds >= 0 {
-		bounds["the verdict"] = v.ago(v.LossSeconds)
+		bounds["the verdict"] = v.Ago(v.LossSeconds)
 	}
 	if m := regexp.MustCompile(`acknowledged after (.* UTC) may be missing`).FindStringSubmatch(rep.Data); m != nil {
 		bounds["the report"], _ = time.Parse("2006-01-02 15:04:05.000 MST", m[1])
@@ -186,8 +183,8 @@ func (r *run) checkRecordsAfterLoss(c *comparison, unseen map[string]topicChange
 }
 
 // checkGroupsAfterLoss checks that each group has an offset that it had at some time within the verdict's bound on the groups.
-func (r *run) checkGroupsAfterLoss(c *comparison, unseen map[string]topicChange, v verdict) {
-	snapshots := r.snapshotsSince(v.ago(v.GroupsBackSeconds))
+func (r *run) checkGroupsAfterLoss(c *comparison, unseen map[string]topicChange, v operator.Verdict) {
+	snapshots := r.snapshotsSince(v.Ago(v.GroupsBackSeconds))
 	for _, k := range offsetKeys(c.got, c.want) {
 		got, has := c.got.offsets[k]
 		p := c.got.partition(k.topic, k.partition)

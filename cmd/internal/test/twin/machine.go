@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
@@ -24,7 +25,7 @@ type machine interface {
 	reserve(t testing.TB, n int) (int, error)
 	serve(dir string) (child, error)
 	// shell runs a command line in the folder dir. It kills the command when the context ends.
-	shell(ctx context.Context, dir, line string) output
+	shell(ctx context.Context, dir, line string) operator.Output
 }
 
 // child is a handle on a running `lockstep serve`, through which the test signals, stops or kills it.
@@ -61,7 +62,7 @@ func (e executable) serve(dir string) (child, error) {
 	return testkafka.StartProcess(cmd, filepath.Join(dir, "log"))
 }
 
-func (e executable) shell(ctx context.Context, dir, line string) output {
+func (e executable) shell(ctx context.Context, dir, line string) operator.Output {
 	cmd := exec.CommandContext(ctx, "sh", "-c", `exec "$0"`+strings.TrimPrefix(line, "lockstep"), string(e))
 	var stdout, stderr strings.Builder
 	cmd.Dir = dir
@@ -70,9 +71,9 @@ func (e executable) shell(ctx context.Context, dir, line string) output {
 	cmd.Stderr = &stderr
 	cmd.WaitDelay = time.Second
 	if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
-		return output{stderr: err.Error(), code: -1}
+		return operator.Output{Stderr: err.Error(), Code: -1}
 	}
-	return output{stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
+	return operator.Output{Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
 }
 
 // simulatedMachine runs Lockstep's current code inside the test's process, on a simulated network and in virtual time. It is the [machine]
@@ -99,15 +100,15 @@ func (v *simulatedMachine) serve(dir string) (child, error) {
 	return v.w.Serve(onlySite, filepath.Join(dir, servedFile), filepath.Join(dir, "log"))
 }
 
-func (v *simulatedMachine) shell(ctx context.Context, dir, line string) (out output) {
+func (v *simulatedMachine) shell(ctx context.Context, dir, line string) (out operator.Output) {
 	// A command would treat the end of its context as a Ctrl-C, and clean up. To imitate a kill, the command's host is killed first.
 	host := v.w.Net.Host(onlySite, "shell")
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	spare := context.AfterFunc(ctx, func() { host.Kill(); end() })
-	out.stdout, out.stderr, out.code = v.w.Shell(life, host, dir, line)
+	out.Stdout, out.Stderr, out.Code = v.w.Shell(life, host, dir, line)
 	if !spare() {
-		out.code = -1
+		out.Code = -1
 	}
 	return out
 }

@@ -9,49 +9,16 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// These types hold the parts of Lockstep's JSON output that an operator reads. They are separate from Lockstep's own types, so that a
-// change to those types can't change what is checked.
-type (
-	// verdict is the result of `lockstep status`, decoded from JSON: whether a failover is possible now, how much it would lose, and which
-	// problems exist.
-	verdict struct {
-		At                time.Time
-		State, Text       string
-		LossSeconds       float64 `json:"loss_seconds"`
-		GroupsBackSeconds float64 `json:"groups_back_seconds"`
-		Troubles          []trouble
-	}
-	// trouble is one problem that `lockstep status` lists, decoded from JSON, with its cause and the suggested remedy.
-	trouble struct {
-		Kind, Title, Cause, Remedy, Command string
-		Blocks                              bool
-		Where                               []string
-	}
-	// gate is the result of one check that Lockstep makes before a switch, decoded from JSON, with the suggested remedy.
-	gate struct{ Name, Level, Text, Remedy string }
-	// gateResults is the output of `lockstep switch --check`, decoded from JSON: whether the switch is ready, and the result of each gate.
-	gateResults struct {
-		Ready bool
-		Gates []gate
-	}
-	// switchReport is the output of `lockstep switch`, decoded from JSON: the switch's outcome, the reason for it, what data may be
-	// missing, and any warnings.
-	switchReport struct {
-		State, Outcome, Why, Data string
-		Warnings                  []string
-		Check                     gateResults
-	}
-)
-
 // expires reports whether a problem has no remedy, and ends only with time. A write that bypasses the proxy blocks the verdict for five
 // minutes.
-func (t trouble) expires() bool { return t.Kind == "direct_write" }
+func expires(t operator.Trouble) bool { return t.Kind == "direct_write" }
 
-func (p *process) verdict(ctx context.Context) (v verdict, err error) {
+func (p *process) verdict(ctx context.Context) (v operator.Verdict, err error) {
 	err = p.get(ctx, "/v1/verdict", &v)
 	return v, err
 }
@@ -76,22 +43,20 @@ func (r *run) verdictProblems(ctx context.Context) (all []problem, _ error) {
 			return nil, err
 		}
 		for _, t := range v.Troubles {
-			all = append(all, problem{
-				p, t.Kind, fmt.Sprintf("%s: %s. `%s` %s", t.Title, t.Cause, t.Command, t.Remedy), t.Blocks && !t.expires(),
-			})
+			all = append(all, problem{p, t.Kind, t.Message(), t.Blocks && !expires(t)})
 		}
 	}
 	return all, nil
 }
 
-func (r *run) gateProblems(g gateResults) (all []problem) {
+func (r *run) gateProblems(g operator.CheckResult) (all []problem) {
 	for _, g := range g.Gates {
 		if g.Level != "ok" {
 			at := r.processes[first]
 			if strings.Contains(g.Remedy, r.processes[peer].addr(adminPort)) {
 				at = r.processes[peer]
 			}
-			all = append(all, problem{at, "gate " + g.Name, g.Text + ". " + g.Remedy, g.Level == "no"})
+			all = append(all, problem{at, "gate " + g.Name, g.Message(), g.Level == "no"})
 		}
 	}
 	return slices.DeleteFunc(all, func(c problem) bool { return !c.needsAction() })
@@ -105,9 +70,9 @@ const deleteAtBrokers = "delete at the brokers: "
 // clusters to be the same. So the operator never forces a switch, gives up a source that still responds, or forgets an instance that will
 // come back.
 func (c problem) commands() (lines []string) {
-	for _, m := range regexp.MustCompile("`(lockstep [^`]+)`").FindAllStringSubmatch(c.text, -1) {
-		if verb := strings.Fields(m[1])[1]; verb != "switch" && verb != "forget" {
-			lines = append(lines, m[1])
+	for _, line := range operator.SuggestedCommands(c.text) {
+		if verb := strings.Fields(line)[1]; verb != "switch" && verb != "forget" {
+			lines = append(lines, line)
 		}
 	}
 	if m := regexp.MustCompile(`topic (\w+) has .* delete (?:the destination|cluster \w+)'s topic`).FindStringSubmatch(c.text); m != nil {
@@ -136,25 +101,25 @@ func isReadOnly(line string) bool {
 }
 
 // runCommand runs a command line at a process, and writes the result to the history's log.
-func (r *run) runCommand(ctx context.Context, p *process, line string) output {
+func (r *run) runCommand(ctx context.Context, p *process, line string) operator.Output {
 	out := p.shell(ctx, line)
 	r.Count(plot.Commands, strings.Fields(line)[1], 1)
 	// Drop the characters that draw tables' borders.
 	words := strings.FieldsFunc(out.String(), func(c rune) bool { return unicode.IsSpace(c) || unicode.Is(unicode.So, c) })
-	r.Logf("at %s, `%s` has the exit code %d: %.400s", p.name, line, out.code, strings.Join(words, " "))
+	r.Logf("at %s, `%s` has the exit code %d: %.400s", p.name, line, out.Code, strings.Join(words, " "))
 	return out
 }
 
-// operator is a simulated human operator who runs the commands that Lockstep's messages suggest, to test that the advice works. An operator
+// stepOperator is a simulated human operator who runs the commands that Lockstep's messages suggest, to test that the advice works. It
 // lasts for one step of a test run, and runs each command at most once.
-type operator struct {
+type stepOperator struct {
 	*run
 	seen map[string]time.Time // when each command was first printed
 	done map[string]bool
 }
 
-func (r *run) newOperator() *operator {
-	return &operator{r, map[string]time.Time{}, map[string]bool{}}
+func (r *run) newOperator() *stepOperator {
+	return &stepOperator{r, map[string]time.Time{}, map[string]bool{}}
 }
 
 // reactionTime is how long the operator waits before running a suggested command. Many problems go away by themselves in that time.
@@ -162,7 +127,7 @@ const reactionTime = time.Second
 
 // followAdvice runs at most one suggested command that the operator has not run yet, exactly as printed. It returns an error that lists the
 // problems which need action, or nil if there are none.
-func (o *operator) followAdvice(ctx context.Context, problems []problem) error {
+func (o *stepOperator) followAdvice(ctx context.Context, problems []problem) error {
 	var lasting []string
 	var kinds []string
 	acted := false
@@ -198,26 +163,25 @@ func (o *operator) followAdvice(ctx context.Context, problems []problem) error {
 	return plot.Faultf("advice does not end a trouble: "+strings.Join(slices.Compact(kinds), ", "), "%s", strings.Join(lasting, "\n"))
 }
 
-func (o *operator) runAdvice(ctx context.Context, p *process, line string) error {
+func (o *stepOperator) runAdvice(ctx context.Context, p *process, line string) error {
 	if topic, ok := strings.CutPrefix(line, deleteAtBrokers); ok {
 		o.doAtUnusedCluster(ctx, deleteTopic(topic))
 		return nil
 	}
 	before := o.writableOnBoth(ctx)
-	const wrongUsage = 2
 	out := o.runCommand(ctx, p, line)
 	// A read-only command reports its findings in its exit code. So it has failed only if the code means wrong usage. For verify even that
 	// code is no failure, because the code also means that some partitions were not compared.
-	failed := out.code != 0 && !isReadOnly(line)
-	if !failed && out.code == wrongUsage {
+	failed := out.Code != 0 && !isReadOnly(line)
+	if !failed && out.Code == operator.WrongUsage {
 		failed = !strings.HasPrefix(line, "lockstep verify")
 	}
 	if failed && !o.adviceOutdated(ctx, line) {
 		// A failback of all topics skips the topics that need the operator's consent. Its output must suggest the command that gives the
 		// consent.
-		further := slices.DeleteFunc((problem{text: out.stdout}).commands(), isReadOnly)
+		further := slices.DeleteFunc((problem{text: out.Stdout}).commands(), isReadOnly)
 		if !strings.HasPrefix(line, "lockstep failback") || !strings.HasSuffix(line, " --all") || len(further) == 0 {
-			return plot.Faultf("advice does not work: "+strings.Fields(line)[1], "`%s` has the exit code %d:\n%v", line, out.code, out)
+			return plot.Faultf("advice does not work: "+strings.Fields(line)[1], "`%s` has the exit code %d:\n%v", line, out.Code, out)
 		}
 		for _, line := range further {
 			if err := o.runAdvice(ctx, p, line); err != nil {
@@ -238,7 +202,7 @@ const staleAdviceLimit = 5 * time.Second
 
 // adviceOutdated reports whether a suggested command has failed only because its topic was deleted in the meantime, which solved the
 // problem. Either topics.delete_after has deleted the topic, or an administrator has just deleted a topic that was in the way.
-func (o *operator) adviceOutdated(ctx context.Context, line string) bool {
+func (o *stepOperator) adviceOutdated(ctx context.Context, line string) bool {
 	named := regexp.MustCompile(`^lockstep (?:delete --topic (\w+)|failback (--mirror \w+ )?--topic (\w+) --discard-local)`).FindStringSubmatch(line)
 	switch {
 	case named == nil:
@@ -335,7 +299,7 @@ func (r *run) checkGreen(ctx context.Context, p *process, problems []problem) er
 		return err
 	}
 	if v.State != "ready" {
-		if !slices.ContainsFunc(v.Troubles, trouble.expires) {
+		if !slices.ContainsFunc(v.Troubles, expires) {
 			return plot.Faultf("the verdict stays "+v.State, "%s says: %s", p.name, v.Text)
 		}
 		r.excuse("the verdict is not ready after a write past the proxy")
@@ -378,9 +342,9 @@ func (r *run) standbyQuery() string {
 
 // verdictOf returns the verdict on the copies of the current wave's cluster. If the waves on that cluster have no topics, no verdict
 // exists, and verdictOf returns the state "ready".
-func (r *run) verdictOf(ctx context.Context, p *process) (v verdict, err error) {
+func (r *run) verdictOf(ctx context.Context, p *process) (v operator.Verdict, err error) {
 	if r.isSplit() && len(r.filterByWave(r.expected(), func(w *wave) bool { return w.onNew == r.onNew }).topics) == 0 {
-		return verdict{State: "ready", Troubles: []trouble{{}}}, nil
+		return operator.Verdict{State: "ready", Troubles: []operator.Trouble{{}}}, nil
 	}
 	err = p.get(ctx, "/v1/verdict"+r.standbyQuery(), &v)
 	return v, err

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/operator"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
@@ -29,7 +30,7 @@ func (r *run) switchLine() string {
 
 // retryWithAdvice repeats a switch or its check until it succeeds, and follows the advice of the gates and the verdicts between tries. A
 // refusal is a fault at once if Lockstep has just reported that the switch is ready.
-func (r *run) retryWithAdvice(ctx context.Context, what string, try func() (ok bool, g gateResults, why string)) error {
+func (r *run) retryWithAdvice(ctx context.Context, what string, try func() (ok bool, g operator.CheckResult, why string)) error {
 	if err := r.mend(ctx); err != nil {
 		return err
 	}
@@ -99,7 +100,7 @@ const initialWatchTime = 8 * time.Second
 //   - Somebody has changed the topic or the group at the other cluster's brokers, and Lockstep may not have noticed yet.
 //   - The topic was deleted so shortly before readyAt that only the switch's own query of the source could notice.
 //   - The fronts have only just started, so the right order of the waves is not known yet.
-func (r *run) excusesRefusal(g gateResults, why string, readyAt time.Time) bool {
+func (r *run) excusesRefusal(g operator.CheckResult, why string, readyAt time.Time) bool {
 	for _, one := range g.Gates {
 		if one.Level == "no" {
 			why += " " + one.Text
@@ -127,20 +128,20 @@ func (r *run) check(ctx context.Context, s plot.Step) error {
 		return r.skip(s)
 	}
 	r.checkedStep = r.step
-	return r.retryWithAdvice(ctx, "the check", func() (bool, gateResults, string) {
-		var g gateResults
+	return r.retryWithAdvice(ctx, "the check", func() (bool, operator.CheckResult, string) {
+		var g operator.CheckResult
 		out := r.processes[first].shell(ctx, r.switchLine()+" --check")
-		return json.Unmarshal([]byte(out.stdout), &g) == nil && g.Ready && len(r.gateProblems(g)) == 0, g, out.String()
+		return json.Unmarshal([]byte(out.Stdout), &g) == nil && g.Ready && len(r.gateProblems(g)) == 0, g, out.String()
 	})
 }
 
 // trySwitch runs a switch, and returns its report. If the command prints no report, the returned report has the command's output in Why.
-func (r *run) trySwitch(ctx context.Context, line string) (rep switchReport) {
+func (r *run) trySwitch(ctx context.Context, line string) (rep operator.SwitchReport) {
 	out := r.processes[first].shell(ctx, line)
-	if json.Unmarshal([]byte(out.stdout), &rep) != nil {
+	if json.Unmarshal([]byte(out.Stdout), &rep) != nil {
 		rep.Why = out.String()
 	}
-	r.Logf("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
+	r.Logf("%s", rep.Summary())
 	return rep
 }
 
@@ -149,8 +150,8 @@ func (r *run) switchOver(ctx context.Context, _ plot.Step) error {
 	if r.onNew && !r.Has(peer) {
 		return r.switchBackWithoutPeer(ctx)
 	}
-	var rep switchReport
-	if err := r.retryWithAdvice(ctx, "the switch", func() (bool, gateResults, string) {
+	var rep operator.SwitchReport
+	if err := r.retryWithAdvice(ctx, "the switch", func() (bool, operator.CheckResult, string) {
 		rep = r.trySwitch(ctx, r.switchLine())
 		return rep.Outcome == "switched", rep.Check, rep.Why
 	}); err != nil || r.endReason != "" {
@@ -183,7 +184,7 @@ func (r *run) markMoved() {
 }
 
 // checkAfterSwitch compares the front with the plain cluster right after a switch, and checks that all partitions accept writes.
-func (r *run) checkAfterSwitch(ctx context.Context, rep switchReport) error {
+func (r *run) checkAfterSwitch(ctx context.Context, rep operator.SwitchReport) error {
 	when := "after a switch"
 	if r.onNew {
 		when = "after a switch back"
@@ -214,7 +215,7 @@ func (r *run) checkAfterSwitch(ctx context.Context, rep switchReport) error {
 // deleteReappeared deletes the topics that were deleted before a switch and have reappeared after it. It deletes only topics that were
 // allowed to reappear, and that the switch has warned of. If such a topic has replaced a newer topic of the same name, the newer topic is
 // deleted too, both on the plain cluster and on the cluster that the clients have left.
-func (r *run) deleteReappeared(ctx context.Context, when string, rep switchReport, deleted map[string]bool) error {
+func (r *run) deleteReappeared(ctx context.Context, when string, rep operator.SwitchReport, deleted map[string]bool) error {
 	if len(deleted) == 0 {
 		return nil
 	}
