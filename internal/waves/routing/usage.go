@@ -182,18 +182,28 @@ func (w *usagePublisher) publish(ctx context.Context) error {
 	return errors.Join(err, s.Writer.PutNotes(ctx, replaced...), s.adoptGroups(ctx))
 }
 
-// discardUses runs while the fronts don't track what their clients use. It deletes what this process has observed, from the ledger and from
-// memory. The notes of ended processes expire without being inherited.
+// discardUses runs while the fronts don't track what their clients use. It deletes what they have observed, from the ledger and from
+// memory.
 func (w *usagePublisher) discardUses(ctx context.Context, now time.Time) error {
 	s := w.s
 	if s.published.Load() != nil {
-		if err := s.Writer.PutNotes(ctx, wavenote.Withdrawal(s.ID)); err != nil {
+		// The fronts have just stopped tracking. If they start again, no note may claim that they have been observing all the time. So the
+		// notes of ended instances can't wait to expire.
+		var outdated []*ledger.Note
+		for _, n := range wavenote.All(s.View) {
+			i := s.View.Instance(n.Instance)
+			if n.Instance == s.ID || i == nil || now.After(i.Lease) {
+				outdated = append(outdated, n.Tombstone())
+			}
+		}
+		if err := s.Writer.PutNotes(ctx, outdated...); err != nil {
 			return err
 		}
 		w.earlier = wavenote.Usage{}
 		s.published.Store(nil)
 		s.o.Uses.Clear()
 	}
+	// Other notes expire without being inherited, such as those from before a restart.
 	if _, err := w.note.Publish(ctx, ledger.Unchanged, func(time.Time) *ledger.Note { return nil }); err != nil {
 		return err
 	}

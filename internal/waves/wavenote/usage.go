@@ -117,9 +117,6 @@ func Note(instance string, s Usage, now time.Time) *ledger.Note {
 // HasNote reports whether the ledger has an instance's [Note], from any of its processes.
 func HasNote(v ledger.Notes, instance string) bool { return usesNote.Find(v, instance) != nil }
 
-// Withdrawal returns the tombstone of an instance's [Note].
-func Withdrawal(instance string) *ledger.Note { return usesNote.Tombstone(instance) }
-
 // Publisher keeps an instance's [Note] up to date, and takes over the notes of instances that have ended.
 type Publisher = ledger.Publisher[usesValue]
 

@@ -1,6 +1,7 @@
 package worlds
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +13,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
+
+func TestWhatAKilledInstanceHasSeenOutlastsItsNote(t *testing.T) {
+	onPipeline(t, world.Alone, "", func(s *estate.Deployment, c *estate.Workload) {
+		s.Expect("waves --watch", 0, "are watching")
+		time.Sleep(10 * time.Second)
+		c.End()
+		_, proposal, _ := strings.Cut(s.Expect("waves", 0, "has 3 applications to move"), "\n")
+		s.Kill(1)
+		time.Sleep(4 * time.Minute)
+		require.Contains(s, s.Expect("waves", 0, "have watched for 4m"), proposal)
+	})
+}
 
 func TestWavesAreProposed(t *testing.T) {
 	onPipeline(t, world.Alone, "", func(s *estate.Deployment, c *estate.Workload) {
