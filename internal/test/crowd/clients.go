@@ -3,6 +3,8 @@ package crowd
 import (
 	"slices"
 	"strconv"
+
+	"github.com/lockstep-kafka/lockstep/internal/test/foreign"
 )
 
 // Library names the Kafka client library that one of a test's producers or consumers uses.
@@ -17,6 +19,15 @@ const (
 	KafkaPython Library = "kafka-python"
 )
 
+func libraries() []Library { return []Library{Java, Librdkafka, Franz, Sarama, KafkaPython} }
+
+func (l Library) client() foreign.Client {
+	if l == Franz {
+		return foreign.SteadyClient("franz-go")
+	}
+	return foreign.SteadyClient(string(l))
+}
+
 // Role is the kind of a test's Kafka client: a plain, idempotent or transactional producer, or a consumer with a certain group protocol.
 type Role string
 
@@ -30,6 +41,19 @@ const (
 	Consumer       Role = "consumer"
 	ConsumerStatic Role = "consumer-static"
 )
+
+// option returns the role's word for [foreign.Actor].
+func (r Role) option() string {
+	return map[Role]string{
+		Plain:          "not-idempotent",
+		Idempotent:     "idempotent",
+		Transactional:  "transaction",
+		Classic:        "timer",
+		ClassicStatic:  "static",
+		Consumer:       "kip848-timer",
+		ConsumerStatic: "kip848-static",
+	}[r]
+}
 
 // Client describes one Kafka producer or consumer that a test runs, by its library, its role and its topic. The clients of one test must
 // differ in library or role.

@@ -62,12 +62,12 @@ func (c *Crowd) Write() error {
 	for _, p := range c.history.producers {
 		p.idle = false
 	}
-	return c.drivers.Send("write")
+	return c.drivers.SetWriting(true)
 }
 
 // Pause stops the producers from sending, and waits until they have received all outstanding responses. The producers stay connected.
 func (c *Crowd) Pause(ctx context.Context) error {
-	if err := c.drivers.Send("rest"); err != nil {
+	if err := c.drivers.SetWriting(false); err != nil {
 		return err
 	}
 	return c.await(ctx, c.history.busyProducers)
@@ -78,17 +78,14 @@ func (c *Crowd) Stop(ctx context.Context) error {
 	if err := c.Pause(ctx); err != nil {
 		return err
 	}
-	for _, d := range c.drivers.all {
-		_ = d.input.Close()
+	if err := c.drivers.stopClients(); err != nil {
+		return err
 	}
-	return c.await(ctx, func() (running []string) {
-		for _, d := range c.drivers.all {
-			if d.process.Alive() {
-				running = append(running, fmt.Sprintf("the driver of %v still runs", d.libraries))
-			}
-		}
-		return running
-	})
+	if err := c.await(ctx, c.drivers.runningClients); err != nil {
+		return err
+	}
+	c.drivers.kill()
+	return nil
 }
 
 // Close kills the clients.

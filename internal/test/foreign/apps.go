@@ -108,9 +108,9 @@ func (a App) SinkLines() ([]string, error) {
 func (f Framework) command(ctx context.Context, tmp string) ([]string, error) {
 	switch f {
 	case KafkaStreams:
-		return StreamsProgram(ctx, tmp, "StreamsJob", embeddedFile("java/StreamsJob.java"))
+		return streamsProgram(ctx, tmp, "StreamsJob", embeddedFile("java/StreamsJob.java"))
 	case Connect:
-		return StreamsProgram(ctx, tmp, "ConnectJob", embeddedFile("java/ConnectJob.java"))
+		return streamsProgram(ctx, tmp, "ConnectJob", embeddedFile("java/ConnectJob.java"))
 	case Flink:
 		return f.withOwnJars(ctx, tmp, "FlinkJob")
 	case Spark:

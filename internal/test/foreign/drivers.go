@@ -182,7 +182,7 @@ func goCommand(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return GoProgram(ctx, ".", filepath.Join(cache, "foreign-go", "driver"))
+	return goProgram(ctx, ".", filepath.Join(cache, "foreign-go", "driver"))
 }
 
 // moduleDir returns the path of internal/test/foreign/golang in the repository of the working directory. The Go driver is built from that

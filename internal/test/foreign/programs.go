@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
 
-// GoProgram builds a package of the nested module that pins the Go client libraries, and returns the command that runs the binary.
-func GoProgram(ctx context.Context, pkg, binary string) ([]string, error) {
+// goProgram builds a package of the nested module that pins the Go client libraries, and returns the command that runs the binary.
+func goProgram(ctx context.Context, pkg, binary string) ([]string, error) {
 	src, err := moduleDir()
 	if err != nil {
 		return nil, err
@@ -18,8 +18,8 @@ func GoProgram(ctx context.Context, pkg, binary string) ([]string, error) {
 	return []string{binary}, testkafka.Run(ctx, src, "go", "build", "-o", binary, pkg)
 }
 
-// NodeProgram returns the command that runs a script with Node.js. The script gets the path of kafkajs as its first argument.
-func NodeProgram(ctx context.Context, script string) ([]string, error) {
+// nodeProgram returns the command that runs a script with Node.js. The script gets the path of kafkajs as its first argument.
+func nodeProgram(ctx context.Context, script string) ([]string, error) {
 	driver, err := nodeCommand(ctx)
 	if err != nil {
 		return nil, err
@@ -27,9 +27,9 @@ func NodeProgram(ctx context.Context, script string) ([]string, error) {
 	return []string{driver[0], "-e", script, filepath.Join(filepath.Dir(driver[1]), "node_modules", "kafkajs")}, nil
 }
 
-// StreamsProgram compiles a class, and returns the command that runs it. The class may use Java's client, Kafka Streams, and Kafka Connect
+// streamsProgram compiles a class, and returns the command that runs it. The class may use Java's client, Kafka Streams, and Kafka Connect
 // with its file connectors.
-func StreamsProgram(ctx context.Context, tmp, class, source string) ([]string, error) {
+func streamsProgram(ctx context.Context, tmp, class, source string) ([]string, error) {
 	driver, err := javaCommand(ctx, testkafka.DefaultVersion, tmp, true)
 	if err != nil {
 		return nil, err

@@ -2,11 +2,8 @@ package foreign
 
 import (
 	"bufio"
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,9 +11,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
 
 // SteadyInput is the topic that all clients of a [Steady] read. Its values are numbers. Only the roles Plain and Pipeline can read several
@@ -32,6 +26,10 @@ const (
 	Producer Role = "produce"
 	// Transactor writes a number in a transaction every two seconds.
 	Transactor Role = "transact"
+	// Repeater writes the numbers from 0, each in one transaction to two of the topic's partitions. It pauses for a tick before each
+	// transaction and before each commit, and repeats a transaction that has failed. It reports REPLACED also if its producer can't start.
+	// It has the library's default client id.
+	Repeater Role = "repeat"
 	// Transformer copies the input topic, and commits the input's offsets in the same transaction. After an error, it resumes from its
 	// group's committed offsets.
 	Transformer Role = "transform"
@@ -58,7 +56,7 @@ const (
 // Actor describes one long-running Kafka client that a test starts in a real client library. The client has the library's default settings,
 // except for what its option, its login and its role require.
 type Actor struct {
-	// Name is also the client id and the transactional id.
+	// Name is also the client id.
 	Name string
 	// Library is the Name of a [Client].
 	Library                 string
@@ -69,6 +67,18 @@ type Actor struct {
 	// librdkafka has metadata.recovery.strategy=none.
 	Option string
 	Login  Login
+	// TransactionalID is Name by default.
+	TransactionalID string
+
+	// Partitions is the number of the topic's partitions, for a Repeater or a Burster.
+	Partitions int
+	// Tick is the length of the pauses of a Repeater, a Burster or a Member.
+	Tick time.Duration
+	// Burst is the number of records that a Burster sends on each tick, and First is the number of its first record.
+	Burst, First int
+	// Patient changes three settings of a Burster or a Member in Java, librdkafka and franz-go. The client keeps retrying while an address
+	// is closed for minutes, a Member commits twice a second, and each of Java's transactions also commits an offset.
+	Patient bool
 }
 
 // Login holds the SASL credentials of a long-running Kafka client in a test. The zero value means no login. No field may contain white
@@ -108,6 +118,16 @@ func SteadyClients() []Client {
 
 const oldFranz = "franz-go-old"
 
+// SteadyClient returns the one of [SteadyClients] that has the name. It panics if there is none.
+func SteadyClient(name string) Client {
+	for _, c := range SteadyClients() {
+		if c.Name == name {
+			return c
+		}
+	}
+	panic("foreign: no library " + name)
+}
+
 // Frameworks returns the libraries that are built on kafka-clients 4.3.1. They support only the role Pipeline.
 func Frameworks() []Client {
 	return []Client{
@@ -118,16 +138,9 @@ func Frameworks() []Client {
 
 // Steady is a set of child processes, one for each client library, that run slow Kafka clients for the whole length of a test. It starts
 // and stops the clients, and collects their events.
-//
-// A process gets its library and the input topic as arguments, and reads these commands:
-//
-//	start NAME ROLE BOOTSTRAP TOPIC GROUP OPTION MECHANISM USER PASSWORD AUTHORITY
-//	stop NAME
-//	close   a Producer or Pipeline waits before it sends, and a Transformer before it sends its offsets
-//	open    the waiting clients proceed
 type Steady struct {
 	dir     string
-	stdin   map[string]io.WriteCloser
+	drivers map[string]*SteadyDriver
 	running sync.WaitGroup
 
 	mu     sync.Mutex
@@ -136,7 +149,7 @@ type Steady struct {
 
 // StartSteady starts one process for each library. The processes run until Close is called, and keep their files and logs in dir.
 func StartSteady(ctx context.Context, dir string, libraries []Client) (*Steady, error) {
-	s := &Steady{dir: dir, stdin: map[string]io.WriteCloser{}, events: map[string][]Event{}}
+	s := &Steady{dir: dir, drivers: map[string]*SteadyDriver{}, events: map[string][]Event{}}
 	for _, c := range libraries {
 		if err := s.launch(ctx, c); err != nil {
 			s.Close()
@@ -147,78 +160,29 @@ func StartSteady(ctx context.Context, dir string, libraries []Client) (*Steady, 
 }
 
 func (s *Steady) launch(ctx context.Context, c Client) error {
-	args, err := steadyCommand(ctx, c, s.dir)
+	d, err := BuildSteadyDriver(ctx, s.dir, c)
 	if err != nil {
 		return err
 	}
-	log, err := os.Create(s.Log(c.Name))
+	if err := os.WriteFile(s.Log(c.Name), nil, 0o644); err != nil { // a folder that is kept may hold the log of an earlier run
+		return err
+	}
+	out, events, err := os.Pipe()
 	if err != nil {
 		return err
 	}
-	defer func() { _ = log.Close() }() // the child process has its own file descriptor
-	cmd := testkafka.Command(ctx, args[0], append(args[1:], c.Name, SteadyInput)...)
-	cmd.Stderr = log
-	in, inErr := cmd.StdinPipe()
-	out, outErr := cmd.StdoutPipe()
-	if err := errors.Join(inErr, outErr); err != nil {
-		return err
-	}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	s.stdin[c.Name] = in
+	defer func() { _ = events.Close() }() // the child process has its own file descriptor
 	s.running.Go(func() {
+		defer func() { _ = out.Close() }()
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			s.addEvent(lines.Text())
 		}
-		_ = cmd.Wait() // if the process ends early, the next command to it fails
 	})
+	if err := d.Launch(ctx, events, s.Log(c.Name)); err != nil {
+		return err
+	}
+	s.drivers[c.Name] = d
 	return nil
-}
-
-func steadyCommand(ctx context.Context, c Client, dir string) ([]string, error) {
-	switch c.Driver {
-	case Golang:
-		if c.Name != oldFranz {
-			return GoProgram(ctx, "./steady", filepath.Join(dir, "steady"))
-		}
-		src, err := moduleDir()
-		if err != nil {
-			return nil, err
-		}
-		binary := filepath.Join(dir, "steady-old")
-		return []string{binary}, testkafka.Run(ctx, src, "go", "build", "-modfile=old.mod", "-tags=old", "-o", binary, "./steady")
-	case Node:
-		return NodeProgram(ctx, embeddedFile("node/steady.js"))
-	case JavaFrameworks:
-		return frameworksCommand(ctx, filepath.Join(dir, c.Name))
-	}
-	driver, err := c.Driver.command(ctx, filepath.Join(dir, c.Name))
-	if err != nil {
-		return nil, err
-	}
-	if c.Driver == Python || c.Driver == PythonOld {
-		return []string{driver[0], "-c", embeddedFile("python/steady.py")}, nil
-	}
-	sources, cp := []string{"java/Steady.java"}, driver[len(driver)-2]
-	if c.Has(Share) {
-		sources = append(sources, "java/SteadyShare.java")
-	}
-	classes, err := clients.Compile(ctx, cp, embeddedFiles(sources...))
-	return append(driver[:len(driver)-2], cp+string(os.PathListSeparator)+classes, "Steady"), err
-}
-
-func frameworksCommand(ctx context.Context, tmp string) ([]string, error) {
-	jars, err := mavenJars(ctx, "foreign-frameworks", "java/pom-frameworks.xml")
-	if err != nil {
-		return nil, err
-	}
-	args, err := smallJVM(tmp)
-	if err != nil {
-		return nil, err
-	}
-	classes, err := clients.Compile(ctx, jars, embeddedFiles("java/Steady.java", "java/SteadyFramework.java"))
-	return append(args, jars+string(os.PathListSeparator)+classes, "SteadyFramework"), err
 }
 
 func (s *Steady) addEvent(line string) {
@@ -237,27 +201,15 @@ func (s *Steady) addEvent(line string) {
 // Log returns the path of the file with a library's own log messages.
 func (s *Steady) Log(library string) string { return filepath.Join(s.dir, library+".log") }
 
-func (s *Steady) send(library string, words ...any) error {
-	if _, err := fmt.Fprintln(s.stdin[library], words...); err != nil {
-		log, _ := os.ReadFile(s.Log(library)) // the log only adds detail to the error
-		return fmt.Errorf("foreign: %s has ended: %w: %s", library, err, testkafka.Tail(string(log), 30))
-	}
-	return nil
-}
-
 // Start starts a client.
-func (s *Steady) Start(a Actor) error {
-	return s.send(a.Library, "start", a.Name, a.Role, a.Bootstrap, cmp.Or(a.Topic, "-"), cmp.Or(a.Group, "-"), cmp.Or(a.Option, "-"),
-		cmp.Or(a.Login.Mechanism, "-"), cmp.Or(a.Login.User, "-"), cmp.Or(a.Login.Password, "-"), cmp.Or(a.Login.Authority, "-"))
-}
+func (s *Steady) Start(a Actor) error { return s.drivers[a.Library].Start(a) }
 
 // Stop makes a client end after its current step.
-func (s *Steady) Stop(a Actor) error { return s.send(a.Library, "stop", a.Name) }
+func (s *Steady) Stop(a Actor) error { return s.drivers[a.Library].Stop(a) }
 
-// SetProceed sets whether the clients of a library may proceed. While proceed is false, each client waits at a fixed step of its work. A
-// test can so inject a fault while every client is at a known step.
+// SetProceed sets whether the clients of a library may proceed, as [SteadyDriver.SetProceed] does.
 func (s *Steady) SetProceed(library string, proceed bool) error {
-	return s.send(library, map[bool]string{true: "open", false: "close"}[proceed])
+	return s.drivers[library].SetProceed(proceed)
 }
 
 // Events returns the events that a client has reported so far.
@@ -269,8 +221,8 @@ func (s *Steady) Events(a Actor) []Event {
 
 // Close ends all processes.
 func (s *Steady) Close() {
-	for _, in := range s.stdin {
-		_ = in.Close()
+	for _, d := range s.drivers {
+		d.Kill()
 	}
 	s.running.Wait()
 }

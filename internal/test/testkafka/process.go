@@ -35,13 +35,16 @@ func (p *Process) Err() error {
 	return p.err
 }
 
-// StartProcess runs cmd with its output appended to logPath.
+// StartProcess runs cmd with its output appended to logPath. If cmd.Stdout is set, only standard error goes there.
 func StartProcess(cmd *exec.Cmd, logPath string) (*Process, error) {
 	out, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return nil, fmt.Errorf("testkafka: log file: %w", err)
 	}
-	cmd.Stdout, cmd.Stderr = out, out
+	cmd.Stderr = out
+	if cmd.Stdout == nil {
+		cmd.Stdout = out
+	}
 	cmd.SysProcAttr = ChildAttr()
 	p := &Process{cmd: cmd, done: make(chan struct{})}
 	started := make(chan error)

@@ -158,7 +158,7 @@ func (ms movers) run(t *testing.T, bootstrap string) (finish func()) {
 		}
 	})
 	return func() {
-		require.NoError(t, drivers.Send("rest"))
+		require.NoError(t, drivers.SetWriting(false))
 		for m := range ms.producers {
 			m.await(t, "it does not finish", func() bool { return m.ended })
 		}

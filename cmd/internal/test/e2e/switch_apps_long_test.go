@@ -86,11 +86,11 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 	}
 
 	t.Log("a Lockstep that restarts goes on translating")
-	s.rest(ctx, "rest for a restart")
+	s.rest(ctx)
 	s.b.Restart()
-	s.order("first")
+	s.resume()
 	s.goOn(ctx, appProducers())
-	s.rest(ctx, "rest for good")
+	s.rest(ctx)
 	s.exact(ctx)
 	require.Empty(t, s.troubles())
 }

@@ -6,7 +6,6 @@ package e2e_test
 
 import (
 	"context"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -30,7 +29,7 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 	for i := range rounds(5) {
 		resting, last := i < rounds(5)*3/5, i == rounds(5)-1
 		if resting {
-			s.rest(ctx, fmt.Sprint("rest for loss ", i))
+			s.rest(ctx)
 		}
 		s.b.WaitSwitchable(ctx, "--to", e2e.Standby)
 		var ahead time.Time
@@ -40,7 +39,7 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 		before := s.troubles()
 		require.NoError(t, s.old.Kill(1))
 		report := s.b.Switch(ctx, "--to", e2e.Standby, "--lost", "--json")
-		s.order("first")
+		s.resume()
 		if last {
 			// The output of the newest checkpoint may be missing too, and then that is the reason for the refusal.
 			s.restoreFlink(ctx, ahead)
@@ -58,8 +57,11 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 		}
 		t.Logf("loss %d, producers rest: %t\n%s", i+1, resting, strings.Join(seen, "\n"))
 		assert.Empty(t, s.said("streams", "DIED"))
+		// An application handles only the errors of Kafka. Any other exception would have ended it.
+		assert.NotRegexp(t, `(?m)^java (FAILED \d+|REPLACED) java.lang.IllegalStateException`, strings.Join(s.troubles(), "\n"))
 		for _, name := range appProducers() {
-			errs := slices.DeleteFunc(slices.Clone(seen), func(line string) bool { return !strings.HasPrefix(line, name+" ERROR") })
+			assert.Empty(t, s.said(name, "ERROR"))
+			errs := slices.DeleteFunc(slices.Clone(seen), func(line string) bool { return !strings.HasPrefix(line, name+" FAILED") })
 			if resting {
 				assert.LessOrEqual(t, len(errs), 1, name)
 				assert.Empty(t, s.said(name, "REPLACED"))
@@ -77,9 +79,9 @@ func TestApplicationsW5ThroughLostSources(t *testing.T) {
 		s.goOn(ctx, allApps())
 		assert.Equal(t, before, s.troubles(), "the way back is a planned switch")
 		if resting {
-			s.rest(ctx, fmt.Sprint("rest after loss ", i))
+			s.rest(ctx)
 			s.exact(ctx)
-			s.order("first")
+			s.resume()
 		}
 	}
 	tallies, outputs := s.tallies(ctx)

@@ -5,11 +5,9 @@ package e2e_test
 import (
 	"context"
 	"crypto/tls"
-	_ "embed"
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -34,28 +32,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 	"github.com/lockstep-kafka/lockstep/internal/test/foreign"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
-	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
 
 // Each application writes to the topic app.NAME. The frameworks read app.in, to which the test writes ten numbers a second.
 //
-// The producers run numbered transactions, each of which writes its number to two partitions. They read the file "order":
-// a word that begins with "rest" makes them wait, and any other ends their transactional id. They print lines that begin
-// with their name:
-//
-//	COMMITTED NUMBER
-//	ERROR text     a call has failed, so the application aborts and repeats the transaction
-//	REPLACED text  the producer can't go on, or can't start while the source is lost, so the application makes another
-//	RESTS ORDER
-var (
-	//go:embed testdata/apps/Apps.java
-	javaApps string
-	//go:embed testdata/apps/apps.py
-	pythonApps string
-	//go:embed testdata/apps/apps.js
-	nodeApps string
-)
-
+// The producers play the role foreign.Repeater: they run numbered transactions, each of which writes its number to two partitions.
+// Their events go to the same log as the frameworks' output. foreign.Event explains them.
 const (
 	appsInput      = "app.in"
 	appsPartitions = 3
@@ -84,6 +66,9 @@ type appsSite struct {
 	apps     map[string]foreign.App
 	running  map[string]*testkafka.Process
 	warnings int // about Flink, which the test has acted on
+
+	producers []*foreign.SteadyDriver
+	rests     int // how often the producers have been made to wait
 
 	mu     sync.Mutex
 	output map[string]appOutput
@@ -179,32 +164,50 @@ func (s *appsSite) log() string { return filepath.Join(s.dir, "apps.log") }
 
 // start runs all applications. Connect's workers get some further settings.
 func (s *appsSite) start(ctx context.Context, workers map[string]string) {
+	s.startProducers(ctx)
+	s.startFrameworks(ctx, workers)
+	s.feedAndWatch()
+	s.goOn(ctx, allApps())
+}
+
+func (s *appsSite) startProducers(ctx context.Context) {
 	t := s.t
-	s.order("first")
 	t.Cleanup(func() {
 		text, _ := os.ReadFile(s.log()) // without it, nobody has said anything
 		lines := slices.DeleteFunc(strings.Split(string(text), "\n"), func(l string) bool {
-			return strings.Contains(l, " COMMITTED ") || strings.Contains(l, " RESTS ") || strings.HasPrefix(l, "\tat ") ||
+			return strings.Contains(l, " ACKED ") || strings.HasSuffix(l, " WAITS") || strings.HasPrefix(l, "\tat ") ||
 				strings.Contains(l, "retrying (") || strings.Contains(l, "Name collision")
 		})
 		if t.Failed() {
 			t.Log(strings.Join(lines, "\n"))
 		}
 	})
-	run := func(args []string, err error) {
+	for _, name := range appProducers() {
+		d, err := foreign.BuildSteadyDriver(ctx, s.dir, foreign.SteadyClient(name))
 		require.NoError(t, err)
-		p, err := testkafka.StartProcess(exec.Command(args[0], append(args[1:], s.b.Front(), s.dir, clientPassword)...), s.log())
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = p.Kill() })
+		require.NoError(t, d.Launch(t.Context(), nil, s.log()))
+		t.Cleanup(d.Kill)
+		s.producers = append(s.producers, d)
+		require.NoError(t, d.Start(foreign.Actor{
+			Name:            name,
+			Role:            foreign.Repeater,
+			Bootstrap:       s.b.Front(),
+			Topic:           "app." + name,
+			TransactionalID: "app." + name + "-first",
+			Partitions:      appsPartitions,
+			Tick:            200 * time.Millisecond,
+			Login: foreign.Login{
+				Mechanism: "SCRAM-SHA-512", User: "app", Password: clientPassword, Authority: filepath.Join(s.dir, "ca.pem"),
+			},
+		}))
 	}
-	run(foreign.GoProgram(ctx, "./apps", filepath.Join(s.dir, "sarama")))
-	run(foreign.StreamsProgram(ctx, s.dir, "Apps", javaApps))
-	run(clients.PythonProgram(ctx, pythonApps))
-	run(foreign.NodeProgram(ctx, nodeApps))
+}
+
+func (s *appsSite) startFrameworks(ctx context.Context, workers map[string]string) {
 	for _, name := range appFrameworks() {
 		app := foreign.App{
 			Framework: foreign.Framework(name), ID: "app." + name,
-			In: appsInput, Out: "app." + name, Dir: t.TempDir(), Client: map[string]string{
+			In: appsInput, Out: "app." + name, Dir: s.t.TempDir(), Client: map[string]string{
 				"security.protocol":       "SASL_SSL",
 				"sasl.mechanism":          "SCRAM-SHA-512",
 				"ssl.truststore.type":     "PEM",
@@ -219,14 +222,13 @@ func (s *appsSite) start(ctx context.Context, workers map[string]string) {
 		}
 		s.run(ctx, app)
 	}
+}
 
-	out, err := os.OpenFile(s.log(), os.O_WRONLY|os.O_APPEND, 0)
-	require.NoError(t, err)
+// feedAndWatch writes the frameworks' input, and reads all applications' output, until the test ends.
+func (s *appsSite) feedAndWatch() {
+	t := s.t
 	s.cl = s.reader(allApps()...)
 	var wg sync.WaitGroup
-	wg.Go(func() {
-		s.franz(t.Context(), func(words ...any) { _, _ = fmt.Fprintln(out, append([]any{"franz-go"}, words...)...) })
-	})
 	wg.Go(func() { s.watch(t.Context()) })
 	wg.Go(func() {
 		for backoff.Sleep(t.Context(), 100*time.Millisecond) {
@@ -235,8 +237,7 @@ func (s *appsSite) start(ctx context.Context, workers map[string]string) {
 			s.feeding.Unlock()
 		}
 	})
-	t.Cleanup(func() { wg.Wait(); s.cl.Close(); _ = out.Close() })
-	s.goOn(ctx, allApps())
+	t.Cleanup(func() { wg.Wait(); s.cl.Close() })
 }
 
 // run starts a framework's application in place of the one that runs.
@@ -256,10 +257,6 @@ func (s *appsSite) nextInput() *kgo.Record {
 	return &kgo.Record{Topic: appsInput, Partition: int32(n % appsPartitions), Value: strconv.AppendInt(nil, n, 10)}
 }
 
-func (s *appsSite) client(opts ...kgo.Opt) (*kgo.Client, error) {
-	return kgo.NewClient(s.options(opts...)...)
-}
-
 func (s *appsSite) options(opts ...kgo.Opt) []kgo.Opt {
 	return append(opts, kgo.SeedBrokers(s.b.Front()), kgo.DialTLSConfig(&tls.Config{RootCAs: s.ca.Pool}),
 		kgo.SASL(scram.Auth{User: "app", Pass: clientPassword}.AsSha512Mechanism()))
@@ -271,10 +268,10 @@ func (s *appsSite) reader(names ...string) *kgo.Client {
 	for _, name := range names {
 		topics = append(topics, "app."+name)
 	}
-	cl, err := s.client(kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	cl, err := kgo.NewClient(s.options(kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.FetchMinBytes(1<<20), kgo.FetchMaxWait(250*time.Millisecond), kgo.MetadataMinAge(250*time.Millisecond),
-		kgo.RetryBackoffFn(func(int) time.Duration { return 250 * time.Millisecond }))
+		kgo.RetryBackoffFn(func(int) time.Duration { return 250 * time.Millisecond }))...)
 	require.NoError(s.t, err)
 	return cl
 }
@@ -326,60 +323,13 @@ func (s *appsSite) goOn(ctx context.Context, names []string) {
 	s.t.Helper()
 	now, before := time.Now(), map[string]int{}
 	for _, name := range names {
-		before[name] = len(s.said(name, "COMMITTED"))
+		before[name] = len(s.said(name, "ACKED"))
 	}
 	for _, name := range names {
 		s.await(ctx, name+" goes on", func() bool {
-			return s.wroteAfter(name, now) && (s.running[name] != nil || len(s.said(name, "COMMITTED")) >= before[name]+appsPartitions)
+			return s.wroteAfter(name, now) && (s.running[name] != nil || len(s.said(name, "ACKED")) >= before[name]+appsPartitions)
 		})
 	}
-}
-
-func (s *appsSite) franz(ctx context.Context, say func(...any)) {
-	var cl *kgo.Client
-	for n, has := int32(0), ""; backoff.Sleep(ctx, 200*time.Millisecond); {
-		order, err := os.ReadFile(filepath.Join(s.dir, "order"))
-		if strings.HasPrefix(string(order), "rest") {
-			say("RESTS", string(order))
-			continue
-		}
-		if err == nil && has != string(order) {
-			has = string(order)
-			cl, err = s.client(kgo.TransactionalID("app.franz-go-"+has),
-				kgo.DefaultProduceTopic("app.franz-go"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-			if err == nil {
-				context.AfterFunc(ctx, cl.Close)
-			}
-		}
-		if err != nil {
-			say("REPLACED", err)
-			return
-		}
-		err = cl.BeginTransaction()
-		if err == nil {
-			value := fmt.Append(nil, n)
-			err = cl.ProduceSync(ctx, &kgo.Record{Partition: n % 3, Value: value}, &kgo.Record{Partition: (n + 1) % 3, Value: value}).FirstErr()
-		}
-		if err == nil && backoff.Sleep(ctx, 200*time.Millisecond) {
-			err = cl.EndTransaction(ctx, kgo.TryCommit)
-		}
-		if err == nil {
-			say("COMMITTED", n)
-			n++
-			continue
-		}
-		say("ERROR", err)
-		if err := cl.EndTransaction(ctx, kgo.TryAbort); err != nil {
-			say("REPLACED", err)
-			has = ""
-		}
-	}
-}
-
-func (s *appsSite) order(word string) {
-	next := filepath.Join(s.dir, "next")
-	require.NoError(s.t, os.WriteFile(next, []byte(word), 0o644))
-	require.NoError(s.t, os.Rename(next, filepath.Join(s.dir, "order")))
 }
 
 // said returns the lines in which an application, or any, has said something.
@@ -401,13 +351,25 @@ func (s *appsSite) count(words string) int {
 
 // troubles returns the lines in which any application has told of one.
 func (s *appsSite) troubles() []string {
-	return slices.Concat(s.said("", "ERROR"), s.said("", "REPLACED"), s.said("", "DIED"), s.said("", "RESTARTED"))
+	return slices.Concat(s.said("", "FAILED"), s.said("", "ERROR"), s.said("", "REPLACED"), s.said("", "DIED"), s.said("", "RESTARTED"))
 }
 
-func (s *appsSite) rest(ctx context.Context, word string) {
-	s.order(word)
+// rest waits until every producer waits between two transactions.
+func (s *appsSite) rest(ctx context.Context) {
+	s.goOn(ctx, appProducers()) // a producer that has not yet left its last wait would not report a new one
+	for _, d := range s.producers {
+		require.NoError(s.t, d.SetProceed(false))
+	}
+	s.rests++
 	for _, name := range appProducers() {
-		s.await(ctx, name+" rests", func() bool { return len(s.said(name, "RESTS "+word)) > 0 })
+		s.await(ctx, name+" rests", func() bool { return len(s.said(name, "WAITS")) == s.rests })
+	}
+}
+
+// resume lets the producers go on, if they rest.
+func (s *appsSite) resume() {
+	for _, d := range s.producers {
+		require.NoError(s.t, d.SetProceed(true))
 	}
 }
 
@@ -443,12 +405,21 @@ func (s *appsSite) read(ctx context.Context, name string) (values []string) {
 // exact checks that the topics of producers that rest hold each committed transaction once.
 func (s *appsSite) exact(ctx context.Context) {
 	for _, name := range appProducers() {
-		var want []string
-		for n := range len(s.said(name, "COMMITTED")) {
-			want = append(want, strconv.Itoa(n), strconv.Itoa(n))
-		}
-		assert.ElementsMatch(s.t, want, s.read(ctx, name), name)
+		assert.Empty(s.t, s.surplus(ctx, name), name)
 	}
+}
+
+// surplus returns how many records a resting producer's topic has too many of each value. The count is negative if records are lost.
+func (s *appsSite) surplus(ctx context.Context, name string) map[string]int {
+	surplus := map[string]int{}
+	for n := range len(s.said(name, "ACKED")) {
+		surplus[strconv.Itoa(n)] = -2
+	}
+	for _, value := range s.read(ctx, name) {
+		surplus[value]++
+	}
+	maps.DeleteFunc(surplus, func(_ string, n int) bool { return n == 0 })
+	return surplus
 }
 
 // tallies holds the input still until each framework has an output for all of it, and returns those outputs with their tallies.

@@ -26,9 +26,10 @@ public class Steady extends Thread {
     static TopicPartition input;
     static volatile boolean open = true;
 
-    String name, role, bootstrap, topic, group, option, mechanism, user, password, authority;
+    String name, role, bootstrap, topic, group, option, mechanism, user, password, authority, transactionalId;
     volatile boolean stopped;
-    int next;
+    boolean patient;
+    int partitions, tick, burst, next;
     KafkaProducer<String, String> producer;
 
     interface Maker {
@@ -36,7 +37,11 @@ public class Steady extends Thread {
     }
 
     public static void main(String[] args) throws Exception {
-        obey(args, role -> role.equals("share") ? (Steady) Class.forName("SteadyShare").getConstructor().newInstance() : new Steady());
+        obey(args, role -> {
+            // These classes are compiled only for the current version of kafka-clients.
+            String kind = Map.of("share", "SteadyShare", "burst", "SteadyCrowd", "member", "SteadyCrowd").getOrDefault(role, "Steady");
+            return (Steady) Class.forName(kind).getConstructor().newInstance();
+        });
     }
 
     static void obey(String[] args, Maker maker) throws Exception {
@@ -57,6 +62,12 @@ public class Steady extends Thread {
                 c.user = w[8];
                 c.password = w[9];
                 c.authority = w[10];
+                c.transactionalId = w[11];
+                c.partitions = Integer.parseInt(w[12]);
+                c.tick = Integer.parseInt(w[13]);
+                c.burst = Integer.parseInt(w[14]);
+                c.next = Integer.parseInt(w[15]);
+                c.patient = w[16].equals("true");
                 clients.put(c.name, c);
                 c.start();
             } else if (w[0].equals("stop")) {
@@ -84,6 +95,7 @@ public class Steady extends Thread {
         String own = switch (role) {
             case "transact" -> option;
             case "produce", "pipeline" -> "send";
+            case "repeat" -> "begin";
             default -> "offsets";
         };
         if (open || !step.equals(own)) return;
@@ -108,6 +120,7 @@ public class Steady extends Thread {
         switch (role) {
             case "produce" -> produce();
             case "transact" -> transact();
+            case "repeat" -> repeat();
             case "transform" -> transform();
             case "read" -> read();
             case "plain" -> plain();
@@ -119,7 +132,7 @@ public class Steady extends Thread {
     Properties settings() {
         Properties p = new Properties();
         p.put("bootstrap.servers", bootstrap);
-        p.put("client.id", name);
+        if (!role.equals("repeat")) p.put("client.id", name);
         if (!mechanism.equals("-")) {
             String module = mechanism.equals("PLAIN") ? "plain.PlainLoginModule" : "scram.ScramLoginModule";
             p.put("security.protocol", "SASL_PLAINTEXT");
@@ -135,8 +148,10 @@ public class Steady extends Thread {
         Properties p = settings();
         if (option.equals("all")) p.put("acks", "all");
         if (option.equals("idempotent")) p.put("enable.idempotence", "true");
-        boolean transactional = role.startsWith("trans") || option.endsWith("transaction");
-        if (transactional) p.put("transactional.id", name);
+        if (option.equals("not-idempotent")) p.put("enable.idempotence", "false");
+        if (patient) p.putAll(Map.of("delivery.timeout.ms", "600000", "max.block.ms", "600000"));
+        boolean transactional = role.startsWith("trans") || role.equals("repeat") || option.endsWith("transaction");
+        if (transactional) p.put("transactional.id", transactionalId);
         KafkaProducer<String, String> made = new KafkaProducer<>(p, new StringSerializer(), new StringSerializer());
         try {
             if (transactional) made.initTransactions();
@@ -167,14 +182,22 @@ public class Steady extends Thread {
         pause(1000);
     }
 
-    boolean transaction(List<String> numbers, Runnable sendOffsets) {
+    void write(String n) {
+        if (!role.equals("repeat")) {
+            producer.send(new ProducerRecord<>(topic, n));
+            return;
+        }
+        for (int i = next; i < next + 2; i++) producer.send(new ProducerRecord<>(topic, i % partitions, null, n));
+    }
+
+    boolean transaction(List<String> numbers, Runnable beforeCommit) {
         try {
             producer.beginTransaction();
             gate("send");
-            for (String n : numbers) producer.send(new ProducerRecord<>(topic, n));
+            for (String n : numbers) write(n);
             producer.flush();
             gate("offsets");
-            sendOffsets.run();
+            beforeCommit.run();
             gate("commit");
             producer.commitTransaction();
         } catch (KafkaException | IllegalStateException e) {
@@ -196,6 +219,18 @@ public class Steady extends Thread {
         connect();
         transaction(List.of(number()), () -> {});
         pause(2000);
+    }
+
+    void repeat() {
+        pause(tick);
+        gate("begin");
+        try {
+            connect();
+        } catch (KafkaException e) {
+            say("REPLACED " + e);
+            return;
+        }
+        if (transaction(List.of("" + next), () -> pause(tick))) next++;
     }
 
     void transform() {

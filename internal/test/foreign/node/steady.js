@@ -3,11 +3,12 @@ const [library, , input] = process.argv.slice(1)
 const { Kafka, Partitioners, logLevel } = require(library)
 
 // kafkajs keeps half a response when its socket breaks, and takes the next socket's bytes for the rest. That can crash the process
-// after any broker is killed, and it would end all clients here.
+// after any broker is killed, and it would end all clients here. A test with the role "repeat" is meant to notice that crash.
+let dropsHalfResponses = true
 const Connection = require(library + '/src/network/connection')
 const connect = Connection.prototype.connect
 Connection.prototype.connect = function () {
-  if (!this.isConnected() && this.bytesBuffered > 0) {
+  if (dropsHalfResponses && !this.isConnected() && this.bytesBuffered > 0) {
     console.error(this.clientId, 'has half a response from a broken socket')
     Object.assign(this, { chunks: [], bytesBuffered: 0, bytesNeeded: 4 })
   }
@@ -18,12 +19,13 @@ const sleep = seconds => new Promise(resolve => setTimeout(resolve, 1000 * secon
 let open = true
 
 class Client {
-  constructor(name, role, bootstrap, topic, group, option, mechanism, username, password, authority) {
-    Object.assign(this, { name, role, topic, group, option, next: 0 })
+  constructor(name, role, bootstrap, topic, group, option, mechanism, username, password, authority, transactionalId, partitions, tick) {
+    Object.assign(this, { name, role, topic, group, option, transactionalId, partitions: Number(partitions), tick: tick / 1000, next: 0 })
+    const clientId = role === 'repeat' ? undefined : name
     const sasl = mechanism === '-' ? undefined : { mechanism, username, password }
     const ssl = authority === '-' ? undefined : { ca: require('fs').readFileSync(authority) }
     // The default of 1 s for a connection is too short for a busy machine.
-    this.kafka = new Kafka({ brokers: bootstrap.split(','), clientId: name, sasl, ssl, connectionTimeout: 10000, logLevel: logLevel.WARN, logCreator: () => ({ log }) => console.error(name, log.message, log.error || '') })
+    this.kafka = new Kafka({ brokers: bootstrap.split(','), clientId, sasl, ssl, connectionTimeout: 10000, logLevel: logLevel.WARN, logCreator: () => ({ log }) => console.error(name, log.message, log.error || '') })
   }
 
   say(...words) {
@@ -31,7 +33,7 @@ class Client {
   }
 
   async gate(step) {
-    if (open || step !== { produce: 'send', pipeline: 'send', transact: this.option, transform: 'offsets' }[this.role]) return
+    if (open || step !== { produce: 'send', pipeline: 'send', transact: this.option, repeat: 'begin', transform: 'offsets' }[this.role]) return
     this.say('WAITS')
     while (!open) await sleep(0.05)
   }
@@ -77,12 +79,18 @@ class Client {
     this.producer = undefined
   }
 
+  messages(n) {
+    const value = String(n)
+    return this.role === 'repeat' ? [n, n + 1].map(i => ({ partition: i % this.partitions, value })) : [{ value }]
+  }
+
   async transaction(numbers, offset) {
     let transaction
     try {
       transaction = await this.producer.transaction()
       await this.gate('send')
-      await transaction.send({ topic: this.topic, messages: numbers.map(n => ({ value: String(n) })) })
+      await transaction.send({ topic: this.topic, messages: numbers.flatMap(n => this.messages(n)) })
+      if (this.role === 'repeat') await sleep(this.tick)
       if (offset) {
         await this.gate('offsets')
         await transaction.sendOffsets({ consumerGroupId: this.group, topics: [{ topic: input, partitions: [{ partition: 0, offset: String(offset) }] }] })
@@ -95,7 +103,7 @@ class Client {
         this.say('REPLACED', fatal.message)
         this.producer = undefined
       })
-      this.replaceAfter(e)
+      if (this.role !== 'repeat') this.replaceAfter(e)
       return false
     }
     numbers.forEach(n => this.say('ACKED', n))
@@ -103,9 +111,17 @@ class Client {
   }
 
   async transact() {
-    await this.connect(this.name)
+    await this.connect(this.transactionalId)
     await this.transaction([this.number()])
     await sleep(2)
+  }
+
+  async repeat() {
+    dropsHalfResponses = false
+    await sleep(this.tick)
+    await this.gate('begin')
+    await this.connect(this.transactionalId).catch(e => this.say('REPLACED', e.message))
+    if (this.producer && (await this.transaction([this.next]))) this.next++
   }
 
   // consume ends when handle returns false, or when the consumer has crashed for good.
@@ -129,7 +145,7 @@ class Client {
   }
 
   async transform() {
-    await this.connect(this.name) // first, so that its predecessor's transaction has ended
+    await this.connect(this.transactionalId) // first, so that its predecessor's transaction has ended
     await this.consume(false, async messages => {
       const numbers = messages.map(m => String(m.value))
       numbers.forEach(n => this.say('SENT', n))

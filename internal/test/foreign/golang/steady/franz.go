@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strconv"
 	"strings"
 	"time"
 
@@ -14,7 +15,10 @@ import (
 type franz struct{ *client }
 
 func (f franz) options(more ...kgo.Opt) []kgo.Opt {
-	return append(more, kgo.SeedBrokers(strings.Split(f.bootstrap, ",")...), kgo.ClientID(f.name), kgo.DefaultProduceTopic(f.topic),
+	if f.role != "repeat" {
+		more = append(more, kgo.ClientID(f.name))
+	}
+	return append(more, kgo.SeedBrokers(strings.Split(f.bootstrap, ",")...), kgo.DefaultProduceTopic(f.topic),
 		kgo.SASL(f.login.franz()...), kgo.DialTLSConfig(f.login.tls))
 }
 
@@ -42,7 +46,7 @@ func (f franz) produce(ctx context.Context) error {
 }
 
 func (f franz) transact(ctx context.Context) error {
-	cl, err := kgo.NewClient(f.options(kgo.TransactionalID(f.name))...)
+	cl, err := kgo.NewClient(f.options(kgo.TransactionalID(f.transactionalID))...)
 	if err != nil {
 		return err
 	}
@@ -74,6 +78,42 @@ func (f franz) transact(ctx context.Context) error {
 	return nil
 }
 
+func (f franz) repeat(ctx context.Context) error {
+	cl, err := kgo.NewClient(f.options(kgo.TransactionalID(f.transactionalID), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	for work := context.WithoutCancel(ctx); ctx.Err() == nil; {
+		time.Sleep(f.tick)
+		f.gate("begin")
+		n := strconv.Itoa(f.next)
+		var records []*kgo.Record
+		for _, partition := range f.twoPartitions() {
+			records = append(records, &kgo.Record{Partition: partition, Value: []byte(n)})
+		}
+		err = cl.BeginTransaction()
+		if err == nil {
+			err = cl.ProduceSync(work, records...).FirstErr()
+		}
+		if err == nil {
+			time.Sleep(f.tick)
+			err = cl.EndTransaction(work, kgo.TryCommit)
+		}
+		f.told(err, n)
+		if err == nil {
+			f.next++
+			continue
+		}
+		err = cl.EndTransaction(work, kgo.TryAbort)
+		if err != nil {
+			f.say("REPLACED", err)
+			return nil
+		}
+	}
+	return nil
+}
+
 func (f franz) poll(ctx context.Context, poll func(context.Context) kgo.Fetches) (numbers []string) {
 	fetches := poll(ctx)
 	if err := fetches.Err(); err != nil && ctx.Err() == nil {
@@ -84,8 +124,8 @@ func (f franz) poll(ctx context.Context, poll func(context.Context) kgo.Fetches)
 }
 
 func (f franz) transform(ctx context.Context) error {
-	s, err := kgo.NewGroupTransactSession(f.options(kgo.TransactionalID(f.name), kgo.ConsumerGroup(f.group), kgo.ConsumeTopics(f.input),
-		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.RequireStableFetchOffsets())...)
+	s, err := kgo.NewGroupTransactSession(f.options(kgo.TransactionalID(f.transactionalID), kgo.ConsumerGroup(f.group),
+		kgo.ConsumeTopics(f.input), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.RequireStableFetchOffsets())...)
 	if err != nil {
 		return err
 	}

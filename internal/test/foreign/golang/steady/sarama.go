@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -16,11 +18,16 @@ type saramaClient struct {
 
 func (s *saramaClient) config() *sarama.Config {
 	c := s.login.sarama()
-	c.ClientID = s.name
+	if s.role != "repeat" {
+		c.ClientID = s.name
+	}
+	if s.role == "repeat" || s.role == "burst" {
+		c.Producer.Partitioner = sarama.NewManualPartitioner
+	}
 	c.Producer.Return.Successes = true
 	c.Consumer.Return.Errors = true
 	c.Consumer.Offsets.Initial = sarama.OffsetOldest
-	transactional := s.role == "transact" || s.role == "transform"
+	transactional := s.role == "transact" || s.role == "transform" || s.role == "repeat" || s.option == "transaction"
 	if s.option == "all" {
 		c.Producer.RequiredAcks = sarama.WaitForAll
 	}
@@ -31,7 +38,7 @@ func (s *saramaClient) config() *sarama.Config {
 		c.Net.MaxOpenRequests = 1
 	}
 	if transactional {
-		c.Producer.Transaction.ID = s.name
+		c.Producer.Transaction.ID = s.transactionalID
 		c.Consumer.IsolationLevel = sarama.ReadCommitted
 		c.Consumer.Offsets.AutoCommit.Enable = false
 	}
@@ -39,27 +46,39 @@ func (s *saramaClient) config() *sarama.Config {
 }
 
 func (s *saramaClient) message(n string) *sarama.ProducerMessage {
-	return &sarama.ProducerMessage{Topic: s.topic, Value: sarama.StringEncoder(n), Metadata: n}
+	return &sarama.ProducerMessage{Topic: s.topic, Value: sarama.StringEncoder(n)}
 }
 
-func (s *saramaClient) produce(ctx context.Context) error {
-	p, err := sarama.NewAsyncProducer([]string{s.bootstrap}, s.config())
+// asyncProducer returns a producer that passes each response to the function in the message's Metadata.
+func (s *saramaClient) asyncProducer() (sarama.AsyncProducer, error) {
+	p, err := sarama.NewAsyncProducer(strings.Split(s.bootstrap, ","), s.config())
 	if err != nil {
-		return err
+		return nil, err
 	}
-	go func() {
+	go func() { // it ends with the process
 		for {
 			select {
 			case m := <-p.Successes():
-				s.told(nil, m.Metadata.(string))
+				m.Metadata.(func(int64, error))(m.Offset, nil)
 			case e := <-p.Errors():
-				s.told(e.Err, e.Msg.Metadata.(string))
+				e.Msg.Metadata.(func(int64, error))(-1, e.Err)
 			}
 		}
 	}()
+	return p, nil
+}
+
+func (s *saramaClient) produce(ctx context.Context) error {
+	p, err := s.asyncProducer()
+	if err != nil {
+		return err
+	}
 	for ; ctx.Err() == nil; time.Sleep(time.Second) {
 		s.gate("send")
-		p.Input() <- s.message(s.number())
+		n := s.number()
+		m := s.message(n)
+		m.Metadata = func(_ int64, err error) { s.told(err, n) }
+		p.Input() <- m
 	}
 	return nil
 }
@@ -75,17 +94,32 @@ func (s *saramaClient) connect() error {
 	return err
 }
 
-func (s *saramaClient) transaction(numbers []string, sendOffsets func() error) bool {
+func (s *saramaClient) write(n string) error {
+	partitions := []int32{0} // the default partitioner chooses for itself
+	if s.role == "repeat" {
+		partitions = s.twoPartitions()
+	}
+	for _, partition := range partitions {
+		m := s.message(n)
+		m.Partition = partition
+		if _, _, err := s.producer.SendMessage(m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *saramaClient) transaction(numbers []string, beforeCommit func() error) bool {
 	err := s.producer.BeginTxn()
 	s.gate("send")
 	for _, n := range numbers {
 		if err == nil {
-			_, _, err = s.producer.SendMessage(s.message(n))
+			err = s.write(n)
 		}
 	}
 	if err == nil {
 		s.gate("offsets")
-		err = sendOffsets()
+		err = beforeCommit()
 	}
 	if err == nil {
 		s.gate("commit")
@@ -108,6 +142,23 @@ func (s *saramaClient) transact(context.Context) error {
 	}
 	s.transaction([]string{s.number()}, func() error { return nil })
 	time.Sleep(2 * time.Second)
+	return nil
+}
+
+func (s *saramaClient) repeat(context.Context) error {
+	time.Sleep(s.tick)
+	s.gate("begin")
+	if err := s.connect(); err != nil {
+		s.say("REPLACED", err)
+		return nil
+	}
+	committed := s.transaction([]string{strconv.Itoa(s.next)}, func() error {
+		time.Sleep(s.tick)
+		return nil
+	})
+	if committed {
+		s.next++
+	}
 	return nil
 }
 

@@ -38,6 +38,7 @@ func (s segmentio) produce(ctx context.Context) error {
 }
 
 func (segmentio) transact(context.Context) error  { return errors.ErrUnsupported }
+func (segmentio) repeat(context.Context) error    { return errors.ErrUnsupported }
 func (segmentio) transform(context.Context) error { return errors.ErrUnsupported }
 
 func (s segmentio) read(ctx context.Context) error {
