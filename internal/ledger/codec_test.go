@@ -200,6 +200,7 @@ func TestFieldsArePinned(t *testing.T) {
 		"ledger.LastMirrored ", "ledger.Pair ",
 		"ledger.Truncation ", "ledger.Cut ",
 		"ledger.WriteActivity ", "ledger.Writing ",
+		"jsontext.Value", "json.RawMessage", // the latter is an alias since Go 1.27
 	)
 	for kind := KindPartitionState; kind <= KindNote; kind++ {
 		for format := kind.baseFormat(); format <= kind.Format(); format++ {

@@ -12,15 +12,14 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestASeedDecidesEverything(t *testing.T) {
 	Require(t)
 	if Begin(t) {
-		fakeclock.Test(t, gamble)
+		synctest.Test(t, gamble)
 		return
 	}
 	play := func(seed uint64, env string) string {

@@ -20,7 +20,7 @@ import (
 var added embed.FS
 
 // testedVersions lists the Go versions with which the tests of package replay have passed.
-var testedVersions = []string{"go1.26"}
+var testedVersions = []string{"go1.27"}
 
 // edits lists the patches. In the files that match the pattern, each patch replaces the text find with the text put, in which $0 stands for
 // the replaced text. No patch adds a line, so the line numbers in stack traces stay right.
@@ -37,13 +37,16 @@ var edits = []struct{ files, find, put string }{
 	{"runtime/time.go", "cheaprand()", "replayTie()"},
 	{"runtime/rand.go", "func rand() uint64 {", "$0 if s := replayStream(); s != nil { return replayDraw(s) }"},
 	{"runtime/rand.go", "func maps_rand() uint64 {", "$0 if replay.on { return replay.maps }"},
-	{"runtime/alg.go", "func alginit() {", "$0 if replayHashKeys() { return }"},
 	{"runtime/sema.go", "func internal_sync_nanotime() int64 {", "$0 if replayInside() { return getg().bubble.now }"},
 	{"runtime/mgc.go", "if poolcleanup != nil", "$0 && !replay.on"},
 	{"sync/mutex.go", "func (m *Mutex) Lock() {", "$0 replayLock()"},
 	{"sync/rwmutex.go", ") Lock() {", "$0 replayLock()"},
 	{"sync/rwmutex.go", ") RLock() {", "$0 replayLock()"},
+	{"internal/runtime/maps/runtime_alg.go", "func AlgInit() {", "$0 if replayHashKeys() { return }"},
 	{"internal/runtime/maps/*.go", "typ.Hasher(", "replayMapHash(m.used, typ, "},
+	// Maps whose keys are one pointer don't call typ.Hasher. Because of replayHashKeys, they never take the branch for AES.
+	{"internal/runtime/maps/runtime_fast64.go", "memHash64Fallback(key, ", "replayWordHash(m.used, typ, key, "},
+	{"internal/runtime/maps/runtime_fast64.go", "memHash64Fallback(uint64(", "replayWordHash(m.used, typ, uint64("},
 	{"internal/runtime/maps/table.go", "const maxTableCapacity = 1024", "$0 * 8"},
 	// Lockstep stores each command with the operator's host name and user name. The names are fixed, so that a failure replays on another
 	// machine too.
