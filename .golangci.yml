@@ -14,7 +14,6 @@ linters:
     - errname
     - errorlint
     - fatcontext
-    - forbidigo
     - gochecknoinits
     - misspell
     - nilerr
@@ -72,9 +71,6 @@ linters:
         - fmt.Fprint
         - fmt.Fprintf
         - fmt.Fprintln
-    forbidigo:
-      forbid:
-        - {pattern: '^synctest\.Test$', msg: "use fakeclock.Test, because a plain bubble can crash the race detector"}
     govet:
       enable: [nilness, unusedwrite]
     nolintlint:

@@ -5,16 +5,15 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestAWaitEndsWithItsContext(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var turn Lock
 		require.NoError(t, turn.Acquire(t.Context()))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
@@ -26,7 +25,7 @@ func TestAWaitEndsWithItsContext(t *testing.T) {
 }
 
 func TestOneQuestionServesAll(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var once Once[int]
 		asked, refused := 0, errors.New("refused")
 		var wg sync.WaitGroup

@@ -5,12 +5,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -103,7 +103,7 @@ func TestW3TableOfAnEarlierOwner(t *testing.T) {
 }
 
 func TestTableIsBounded(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var table Table
 		write := func(id int64) { table.Observe(wire(id, Batch{Offset: table.next})) }
 		for id := range int64(3 * maxProducers) {

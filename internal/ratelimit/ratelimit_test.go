@@ -5,11 +5,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 const mb = 1 << 20
@@ -96,7 +95,7 @@ func TestANewRateCountsAtOnce(t *testing.T) {
 }
 
 func TestWait(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var l *Limiter
 		require.NoError(t, l.Wait(t.Context(), mb))
 		l = &Limiter{}
@@ -114,7 +113,7 @@ func TestWait(t *testing.T) {
 
 // A fill waits for one second at most, and then asks again.
 func TestWaitersThatGiveUpLeaveNoDebt(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const fills = 4
 		l := &Limiter{}
 		l.Set(Rates{mb / 2, mb / 2}, time.Now())

@@ -5,13 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -54,7 +54,7 @@ func (l *tieredLog) answer(req kmsg.Request) kmsg.Response {
 }
 
 func TestFetchKnowsAnEnd(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for name, c := range map[string]struct {
 			log  tieredLog
 			want []byte
@@ -160,7 +160,7 @@ func TestOnlyAProvenEndEndsARead(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fakeclock.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				var got []int64
 				err := Each(c.from, c.to, func(from int64) (Chunk, error) {
 					return Read(t.Context(), broker(c.leader.answer), Query{Committed: c.committed}, from, c.to)

@@ -15,7 +15,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 // followed is a folder that is looked at once a second. ann is in users.yaml, and bob, with secrets of his own, in bob.yaml.
@@ -30,7 +29,7 @@ func bobs(key string) string {
 }
 
 func follow(t *testing.T, test func(*testing.T, *followed)) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		d := &followed{folder: newFolder(t, "")}
 		d.write("bob", "hush-bob\n")
 		d.write("bobs-key", "hush-key")

@@ -3,11 +3,10 @@ package users
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/text/encoding/unicode"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func utf16(s string) string {
@@ -17,7 +16,7 @@ func utf16(s string) string {
 
 func TestPasswordFilesAsPeopleSaveThem(t *testing.T) {
 	both := []string{"hush1", "hush2"}
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for text, want := range map[string][]string{
 			"# rotated in May\nhush1\n":             {"hush1"},
 			"# old\nhush1\n#\n  # new\nhush2\n":     both,

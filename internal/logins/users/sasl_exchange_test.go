@@ -5,14 +5,13 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 // converse returns the messages that a client has sent.
@@ -53,7 +52,7 @@ func logIn(t testing.TB, f *Files, mechanism, name, password string) error {
 }
 
 func TestOnlyTheRightPasswordSelectsAUserW14(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		d := newFolder(t, entry("username: 'b,o=b', password_file: two", withKey("KEY2"))+entry("subject: CN=c", withKey("KEY3")))
 		d.write("two", "hush-old\nhush-new")
 		f := d.open()

@@ -18,7 +18,6 @@ import (
 	"golang.org/x/net/nettest"
 
 	"github.com/lockstep-kafka/lockstep/internal/network"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestAPipeIsANetConn(t *testing.T) {
@@ -36,7 +35,7 @@ func noise(seed byte, n int) []byte {
 
 // A writer that has no room for most of the bytes shows where they went.
 func TestAWriteFillsTheBufferOfAWaitingReader(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		client, loop := New()
 		sent, got := noise(1, 5*BufferBytes), make([]byte, 3*BufferBytes)
 		var reader sync.WaitGroup
@@ -61,7 +60,7 @@ func TestAWriteFillsTheBufferOfAWaitingReader(t *testing.T) {
 }
 
 func TestAReadThatHasEndedGetsNoMoreBytes(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		client, loop := New()
 		require.NoError(t, client.SetDeadline(time.Now().Add(time.Minute)))
 		old := make([]byte, 4)
@@ -117,7 +116,7 @@ func anySize(r *rand.Rand) int { return 1 + r.IntN(1<<r.IntN(20)) }
 // A lost notification shows as a deadlock.
 func TestEveryByteArrivesOnceAndInOrder(t *testing.T) {
 	for seed := range byte(20) {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			random := func(user uint64) *rand.Rand { return rand.New(rand.NewPCG(uint64(seed), user)) }
 			client, loop := New()
 			sent := noise(seed, 2<<20)

@@ -3,13 +3,13 @@ package writeback
 import (
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
 )
 
@@ -81,7 +81,7 @@ func TestH19ARetryThatIsOnItsWayIsWaitedFor(t *testing.T) {
 		"the failover was too long ago now": {time.Hour, func(*memlog.Batch) {}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fakeclock.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				var x Retries
 				var here memlog.Log
 				require.NoError(t, Records(first.Bytes(), 0, func(r Record) error { x.Want(r); return nil }))

@@ -5,15 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestForEndsWithSuccessTheLimitOrAHopelessError(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, gone := Poll{Every: 2 * time.Second, Limit: 9 * time.Second}, errors.New("gone")
 		// third returns a check that fails, except that its third look finds last.
 		third := func(last error) func(context.Context) error {
@@ -42,7 +41,7 @@ type watched struct {
 func (w *watched) Fatalf(format string, args ...any) { w.failure = fmt.Sprintf(format, args...) }
 
 func TestEventuallyFailsTheTest(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, p := &watched{TB: t}, Poll{Every: time.Second, Limit: time.Minute}
 		p.Eventually(w, "at once", func() bool { return true })
 		require.Empty(t, w.failure)

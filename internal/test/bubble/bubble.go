@@ -12,10 +12,10 @@ import (
 	"runtime/pprof"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/network"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
@@ -89,7 +89,7 @@ func Run(t *testing.T, o Options, f func(*T)) {
 	var ticks atomic.Int64
 	defer startWatchdog(t.Name()+" "+o.Label, &ticks)()
 	pprof.Do(t.Context(), pprof.Labels("world", o.Label), func(context.Context) {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			go func() {
 				for ; t.Context().Err() == nil; ticks.Add(1) {
 					time.Sleep(100 * time.Millisecond)

@@ -7,12 +7,12 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/network"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 var (
@@ -33,7 +33,7 @@ const balanced = "127.0.0.9:80"
 
 func withPair(t *testing.T, o Options, f func(p *pair)) {
 	t.Helper()
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		o.Latency = time.Millisecond
 		n := New(o)
 		p := &pair{T: t, n: n, balancer: n.Balancer("127.0.0.9"), client: n.Host("here", "client"), server: n.Host("there", "server")}

@@ -2,11 +2,10 @@ package overdue
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestAProducerWithTheSameIDChangesNothing(t *testing.T) {
@@ -32,7 +31,7 @@ func TestATransactionEndsAlsoInANoteWithoutOwners(t *testing.T) {
 }
 
 func TestALateAnswerEndsOnlyItsOwnTransaction(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		table, came := New(), time.Now()
 		noted := func(partition int32, after time.Duration) Batch {
 			return Batch{Stream: Stream{Producer: 7, Partition: partition}, At: came.Add(after).Unix()}

@@ -9,12 +9,10 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestWaitingCallersShareTheNextRequest(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var l Batcher[string, int]
 		sizes := make(chan int)
 		send := func(_ context.Context, items ...int) error {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,7 +18,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -29,7 +29,7 @@ type tried struct {
 
 // triesOf runs a partition under a fake clock whose destination responds with what fail says for so long.
 func triesOf(t *testing.T, long time.Duration, fail func(since time.Duration) error) (all []tried) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		began := time.Now()
 		dial := func(context.Context, string, string) (net.Conn, error) {

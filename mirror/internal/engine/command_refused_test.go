@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -11,13 +12,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 // A ledger that refuses what a command asks for is not asked again and again,
 // although the failure to be written waits behind the command.
 func TestCommandBeforeAFailure(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := runningPartition(t)
 		store := p.eng.Store.(*fakeStore)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -6,12 +6,10 @@ import (
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestATaskRunsOnlyWhileItHasWork(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var crew Runner
 		runs := 0
 		busy := false

@@ -9,11 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 )
 
 func TestMemoryBounded(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := &Memory{Limit: 1000}
 		require.NoError(t, m.acquire(t.Context(), 5000)) // larger than all: let in alone
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -108,7 +107,7 @@ func TestAStartUnderAFormerLeaderIsADoubt(t *testing.T) {
 
 func TestAHaltLetsTheWriteInFlightEnd(t *testing.T) {
 	for code, sure := range map[int16]bool{0: true, kerr.RequestTimedOut.Code: false} {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			p := queued(t)
 			it := p.sends()
 			p.Halt()

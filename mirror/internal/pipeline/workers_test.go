@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -133,7 +133,7 @@ func TestResponsesOverSeveralConnections(t *testing.T) {
 }
 
 func TestWorkersFollowThePipelines(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := flowing(t)
 		fetchers := func() int {
 			time.Sleep(2 * routePause)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/lockstep-kafka/lockstep/internal/test/fakeclock"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
 )
@@ -76,7 +75,7 @@ func TestProtectedBatchesAreRecodedFirst(t *testing.T) {
 
 // To cancel a writer would leave its batches in doubt, which costs a compacted partition a rebuild.
 func TestAWriterThatLosesItsPartitionsToAnotherPriorityIsNotCancelled(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := flowing(t)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer p.ws.loops.Wait()
