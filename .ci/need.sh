@@ -9,3 +9,12 @@ need() { # need PROGRAM PACKAGE...
 	[ -n "${updated:-}" ] || { apt-get update -q && updated=1; }
 	DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${@:2}"
 }
+
+# require only checks, because Debian 12's compilers and interpreters are too old.
+require() { # require PROGRAM VERSION
+	local found
+	found=$("$1" --version 2>/dev/null | grep -oE '[0-9]+(\.[0-9]+)*' | head -n 1) || true
+	printf '%s\n' "$2" "${found:-0}" | sort --check=quiet --version-sort && return
+	echo "The tests need $1 $2 or later, and found ${found:-none}. Install it, and put it on your PATH." >&2
+	exit 1
+}

@@ -126,7 +126,7 @@ func (f Framework) withOwnJars(ctx context.Context, tmp, class string, flags ...
 	if err != nil {
 		return nil, err
 	}
-	args, err := smallJVM(tmp)
+	args, err := smallJVM(testkafka.DefaultVersion, tmp)
 	if err != nil {
 		return nil, err
 	}

@@ -28,11 +28,20 @@ const (
 	JavaFrameworks Driver = "java-frameworks"
 )
 
+const (
+	// oldKafka is the version of the client of Java28.
+	oldKafka = "2.8.2"
+	// oldPython runs PythonOld, whose confluent-kafka has no build for a later Python.
+	oldPython = "python3.11"
+)
+
 // Tools returns the programs that a driver needs in addition to the programs that every test with real Kafka needs.
 func (d Driver) Tools() []string {
 	switch d {
-	case Python, PythonOld:
+	case Python:
 		return []string{"python3"}
+	case PythonOld:
+		return []string{oldPython}
 	case Node:
 		return []string{"node", "npm"}
 	default:
@@ -68,7 +77,7 @@ func Clients() []Client {
 		},
 		{
 			Name:    "librdkafka",
-			Library: "librdkafka 2.16.1 (confluent-kafka for Python)",
+			Library: "librdkafka 2.16.2 (confluent-kafka for Python)",
 			Driver:  Python,
 			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin, Txn, KIP848},
@@ -84,12 +93,12 @@ func Clients() []Client {
 			Lacks:   old,
 		},
 		{
-			Name: "franz-go", Library: "franz-go 1.22.3 (Go)", Driver: Golang, Codecs: allCodecs,
+			Name: "franz-go", Library: "franz-go 1.22.6 (Go)", Driver: Golang, Codecs: allCodecs,
 			Cases: []Case{Produce, Group, Admin, Txn, KIP848, Share}, Lacks: map[Case]string{Streams: javaOnly, Tools: javaOnly},
 		},
 		{
 			Name:    "sarama",
-			Library: "sarama 1.61.1 (Go)",
+			Library: "sarama 1.63.0 (Go)",
 			Driver:  Golang,
 			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin, Txn},
@@ -105,7 +114,7 @@ func Clients() []Client {
 		},
 		{
 			Name:    "kafka-python",
-			Library: "kafka-python 3.0.12",
+			Library: "kafka-python 3.0.13",
 			Driver:  Python,
 			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin, Txn},
@@ -113,7 +122,7 @@ func Clients() []Client {
 		},
 		{
 			Name:    "aiokafka",
-			Library: "aiokafka 0.14.0 (Python)",
+			Library: "aiokafka 0.15.0 (Python)",
 			Driver:  Python,
 			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin, Txn},
@@ -138,11 +147,11 @@ func (d Driver) command(ctx context.Context, tmp string) ([]string, error) {
 	case Java:
 		return javaCommand(ctx, testkafka.DefaultVersion, tmp, true)
 	case Java28:
-		return javaCommand(ctx, "2.8.2", tmp, false)
+		return javaCommand(ctx, oldKafka, tmp, false)
 	case Python:
-		return pythonCommand(ctx, clients.Requirements)
+		return pythonCommand(ctx, "python3", clients.Requirements)
 	case PythonOld:
-		return pythonCommand(ctx, embeddedFile("python/requirements-old.txt"))
+		return pythonCommand(ctx, oldPython, embeddedFile("python/requirements-old.txt"))
 	case Node:
 		return nodeCommand(ctx)
 	}
@@ -209,7 +218,7 @@ func javaCommand(ctx context.Context, version, tmp string, current bool) ([]stri
 		}
 		cp = kafka + string(os.PathListSeparator) + cp
 	}
-	classes, err := clients.Compile(ctx, cp, embeddedFiles(sources...))
+	classes, err := clients.CompileFor(ctx, version, cp, embeddedFiles(sources...))
 	if err != nil {
 		return nil, err
 	}
@@ -222,7 +231,7 @@ func javaCommand(ctx context.Context, version, tmp string, current bool) ([]stri
 		}
 		args = append(args, a[:len(a)-1]...) // the class-data archive stays valid when entries are appended to its class path
 	} else {
-		args, err = smallJVM(tmp)
+		args, err = smallJVM(version, tmp)
 		if err != nil {
 			return nil, err
 		}
@@ -235,19 +244,19 @@ func mavenJars(ctx context.Context, folder, pom string, properties ...string) (s
 	return testkafka.MavenJars(ctx, folder, []byte(embeddedFile(pom)), properties...)
 }
 
-// smallJVM returns the command of a JVM without the brokers' jars. The caller must append the class path.
-func smallJVM(tmp string) ([]string, error) {
+// smallJVM returns the command of a JVM for a Kafka version, without the brokers' jars. The caller must append the class path.
+func smallJVM(version, tmp string) ([]string, error) {
 	temp, err := testkafka.JVMTemp(tmp)
 	return []string{
-		"java", temp, "-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
+		testkafka.JDK(version, "java"), temp, "-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
 		"-XX:-UsePerfData", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 		"-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS", "-cp",
 	}, err
 }
 
 // pythonCommand returns the driver's command in a virtual environment with these requirements.
-func pythonCommand(ctx context.Context, requirements string) ([]string, error) {
-	interpreter, err := clients.Interpreter(ctx, requirements)
+func pythonCommand(ctx context.Context, python, requirements string) ([]string, error) {
+	interpreter, err := clients.Interpreter(ctx, python, requirements)
 	if err != nil {
 		return nil, err
 	}

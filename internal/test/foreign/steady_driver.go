@@ -65,10 +65,12 @@ func steadyCommand(ctx context.Context, c Client, dir string) ([]string, error) 
 		return []string{driver[0], "-c", embeddedFile("python/steady.py")}, nil
 	}
 	sources, cp := []string{"java/Steady.java"}, driver[len(driver)-2]
+	version := oldKafka
 	if c.Driver == Java {
+		version = testkafka.DefaultVersion
 		sources = append(sources, "java/SteadyShare.java", "java/SteadyCrowd.java")
 	}
-	classes, err := clients.Compile(ctx, cp, embeddedFiles(sources...))
+	classes, err := clients.CompileFor(ctx, version, cp, embeddedFiles(sources...))
 	return append(driver[:len(driver)-2], cp+string(os.PathListSeparator)+classes, "Steady"), err
 }
 
@@ -77,7 +79,7 @@ func frameworksCommand(ctx context.Context, tmp string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	args, err := smallJVM(tmp)
+	args, err := smallJVM(testkafka.DefaultVersion, tmp)
 	if err != nil {
 		return nil, err
 	}

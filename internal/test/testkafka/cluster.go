@@ -179,7 +179,7 @@ func (c *Cluster) launch(id int) error {
 	c.mu.Lock()
 	args := append(append([]string{tmp}, n.jvm...), n.main, c.PropsFile(id))
 	c.mu.Unlock()
-	cmd := exec.Command("java", args...)
+	cmd := exec.Command(JDK(c.opts.Version, "java"), args...)
 	cmd.Dir = n.dir
 	p, err := StartProcess(cmd, filepath.Join(n.dir, "out.log"))
 	if err != nil {

@@ -36,7 +36,7 @@ func RequirePrograms(t testing.TB, programs ...string) {
 	if slices.ContainsFunc(lacking, func(p string) bool { return slices.Contains([]string{"chromium", "python3", "node", "npm"}, p) }) {
 		tier = "stories" // no test of `make test` needs these programs
 	}
-	skipOrFail(t, strings.Join(lacking, ", ")+". On Debian or Ubuntu, run: sudo .ci/install-tools "+tier)
+	skipOrFail(t, strings.Join(lacking, ", ")+". To install it or learn which version is needed, run on Debian: sudo .ci/install-tools "+tier)
 }
 
 // RequireCommit is like RequirePrograms, but requires that the clone contains a certain commit.

@@ -115,7 +115,7 @@ func makeStartupFiles(ctx context.Context, dir, version, cp string) error {
 		return err
 	}
 	format := append(append([]string{temp}, k.jvm(opts)...), "kafka.tools.StorageTool", "format", "-t", randomID(), "-c", props)
-	if err := Run(ctx, tmp, "java", format...); err != nil {
+	if err := Run(ctx, tmp, JDK(version, "java"), format...); err != nil {
 		return err
 	}
 	k.checkpoint, err = os.ReadFile(filepath.Join(logs, checkpointFile(version)))

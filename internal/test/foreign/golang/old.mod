@@ -1,6 +1,6 @@
 module github.com/lockstep-kafka/lockstep/internal/test/foreign/golang
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/IBM/sarama v1.61.1

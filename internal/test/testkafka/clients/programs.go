@@ -42,12 +42,17 @@ func BuildCached(
 
 // Compile compiles Java's source files against a class path, and returns the folder of their classes.
 func Compile(ctx context.Context, cp string, files map[string]string) (string, error) {
+	return CompileFor(ctx, testkafka.DefaultVersion, cp, files)
+}
+
+// CompileFor is like Compile, but for the Java that runs a certain Kafka version.
+func CompileFor(ctx context.Context, version, cp string, files map[string]string) (string, error) {
 	return BuildCached(ctx, "classes", cp, files, func(ctx context.Context, dir string) error {
 		args := []string{"-J-XX:TieredStopAtLevel=1", "-nowarn", "-proc:none", "-cp", cp, "-d", dir}
 		for name := range files {
 			args = append(args, filepath.Base(name))
 		}
-		return testkafka.Run(ctx, dir, "javac", args...)
+		return testkafka.Run(ctx, dir, testkafka.JDK(version, "javac"), args...)
 	})
 }
 
@@ -56,7 +61,7 @@ func WithJars(ctx context.Context, cp string, artifacts ...string) (string, erro
 	const version = testkafka.DefaultVersion
 	for _, name := range artifacts {
 		dir, err := testkafka.Once(ctx, name+"-"+version, version, func(ctx context.Context, dir string) error {
-			return testkafka.Run(ctx, dir, "mvn", "-q", "-B", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy",
+			return testkafka.Run(ctx, dir, "mvn", "-q", "-B", "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy",
 				"-Dartifact=org.apache.kafka:"+name+":"+version, "-DoutputDirectory="+dir)
 		})
 		if err != nil {
@@ -81,11 +86,17 @@ func JavaProgram(ctx context.Context, tmp, class string, source []byte) ([]strin
 	return append(append([]string{"java"}, args...), class), err
 }
 
-// Interpreter returns the path of the Python interpreter of a virtual environment in which the requirements are installed.
-func Interpreter(ctx context.Context, requirements string) (string, error) {
-	dir, err := BuildCached(ctx, "python", "", map[string]string{"requirements.txt": requirements},
+// Interpreter makes a virtual environment with the program python, installs the requirements in it, and returns the path of its
+// interpreter.
+func Interpreter(ctx context.Context, python, requirements string) (string, error) {
+	// Version managers such as pyenv read .python-version, so Python must start in the repository.
+	root, err := testkafka.Repository()
+	if err != nil {
+		return "", err
+	}
+	dir, err := BuildCached(ctx, "python", python, map[string]string{"requirements.txt": requirements},
 		func(ctx context.Context, dir string) error {
-			if err := testkafka.Run(ctx, dir, "python3", "-m", "venv", "venv"); err != nil {
+			if err := testkafka.Run(ctx, root, python, "-m", "venv", filepath.Join(dir, "venv")); err != nil {
 				return err
 			}
 			return testkafka.Run(ctx, dir, filepath.Join(dir, "venv", "bin", "pip"), "install", "-q", "-r", "requirements.txt")
@@ -95,6 +106,6 @@ func Interpreter(ctx context.Context, requirements string) (string, error) {
 
 // PythonProgram returns the command that runs a script with the pinned clients.
 func PythonProgram(ctx context.Context, script string) ([]string, error) {
-	python, err := Interpreter(ctx, Requirements)
+	python, err := Interpreter(ctx, "python3", Requirements)
 	return []string{python, "-c", script}, err
 }
