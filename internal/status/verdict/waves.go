@@ -46,7 +46,7 @@ func (res *Result) Join(other *Result) {
 }
 
 // join merges two reports on zero_loss, either of which may be nil. If both list the same topic, the entry with the worse protection is
-// kept.
+// kept. If both holds are lifted, the later end is kept.
 func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 	if z == nil || other == nil {
 		return cmp.Or(z, other)
@@ -55,6 +55,13 @@ func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 		Text:         strings.TrimSpace(z.Text + " " + other.Text),
 		Topics:       append(z.Topics, other.Topics...),
 		Transactions: z.Transactions,
+		Acks0:        slices.Concat(z.Acks0, other.Acks0),
+		LiftedUntil:  z.LiftedUntil,
+	}
+	slices.SortFunc(all.Acks0, zeroloss.Acks0Client.Compare)
+	all.Acks0 = slices.Compact(all.Acks0)
+	if other.LiftedUntil.After(all.LiftedUntil) {
+		all.LiftedUntil = other.LiftedUntil
 	}
 	slices.SortFunc(all.Topics, func(a, b zeroloss.TopicProtection) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(b.Cause, a.Cause))
