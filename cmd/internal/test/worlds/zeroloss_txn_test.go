@@ -219,7 +219,8 @@ func TestACommitThatTheStandbyHasMissedIsAbsentAndNotAcknowledged(t *testing.T) 
 				return nil, nil, false
 			})
 			s.waits(last.commit(), 8*time.Second)
-			described, err := kadm.NewClient(cl).DescribeTransactions(s.Context(), "app")
+			// The producer sends its commit again and again, and a question on its connection would wait behind the held response.
+			described, err := kadm.NewClient(s.client(primary)).DescribeTransactions(s.Context(), "app")
 			require.NoError(s, err)
 			require.Equal(s, "CompleteCommit", described["app"].State)
 			s.has(primary, 2, "first") // its readers don't see it either
