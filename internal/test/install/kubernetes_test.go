@@ -225,7 +225,7 @@ func startReaders(t *testing.T, bootstrap, topic string) (end func()) {
 		produce(t, topic, "last")
 		require.NoError(t, g.Wait())
 		for i, r := range readers {
-			require.Empty(t, oracle.Diff(r.Shown(dump(t, kafka.Source(t), topic)), results[i].Recs), r.Name)
+			require.Empty(t, oracle.Diff(dump(t, kafka.Source(t), topic), results[i].Recs), r.Name)
 			t.Logf("%s has read all %d records once.", r.Name, len(results[i].Recs))
 		}
 	}

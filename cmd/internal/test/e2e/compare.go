@@ -182,7 +182,7 @@ func (l *Lockstep) CompareClient(ctx context.Context, r clients.Reader, read cli
 	if err != nil {
 		l.t.Fatalf("%s, %v: %v\n%s", r.Name, read.Isolation, err, l.LogTail(40))
 	}
-	if d := oracle.Diff(r.Shown(want), got.Recs); d != "" {
+	if d := oracle.Diff(want, got.Recs); d != "" {
 		l.t.Fatalf("%s through the proxy, topic %s from %q, %v: %s", r.Name, read.Topic, read.From, read.Isolation, d)
 	}
 	if got.TimedOut() {

@@ -108,30 +108,15 @@ func (r Result) Of(partition int32) []oracle.Rec {
 type Reader struct {
 	Name string
 	Read func(context.Context, Read) (Result, error)
-	// ShownTimestamp converts a record's timestamp to the value that this client reports for it.
-	ShownTimestamp func(ms int64) int64
 }
 
 // Readers returns a Reader for each client library.
 func Readers() []Reader {
-	same := func(ms int64) int64 { return ms }
 	return []Reader{
-		{Name: "java", Read: JavaRead, ShownTimestamp: same},
-		{Name: "librdkafka", Read: PythonRead, ShownTimestamp: same},
-		{Name: "franz-go", Read: FranzRead, ShownTimestamp: franzTimestamp},
+		{Name: "java", Read: JavaRead},
+		{Name: "librdkafka", Read: PythonRead},
+		{Name: "franz-go", Read: FranzRead},
 	}
-}
-
-// Shown returns recs as this client would report them.
-func (r Reader) Shown(recs []oracle.Rec) []oracle.Rec {
-	out := make([]oracle.Rec, len(recs))
-	for i, x := range recs {
-		if x.TimestampType == oracle.CreateTime {
-			x.Timestamp = r.ShownTimestamp(x.Timestamp)
-		}
-		out[i] = x
-	}
-	return out
 }
 
 func (r Read) args() []string {

@@ -39,7 +39,7 @@ func TestOracleAndClientsAgree(t *testing.T) {
 				for _, r := range clients.Readers() {
 					got, err := r.Read(ctx, clients.Read{Bootstrap: c.Bootstrap(), Topic: k.Name, Isolation: iso, Expect: len(want)})
 					require.NoError(t, err, "%s %v", r.Name, iso)
-					require.Empty(t, oracle.Diff(r.Shown(want), got.Recs), "%s %v", r.Name, iso)
+					require.Empty(t, oracle.Diff(want, got.Recs), "%s %v", r.Name, iso)
 					require.False(t, got.TimedOut(), "%s %v: gave up before the end", r.Name, iso)
 				}
 			}

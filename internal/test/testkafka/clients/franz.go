@@ -14,10 +14,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// franzTimestamp returns the value that franz-go reports for a timestamp. franz-go converts timestamps to nanoseconds in an int64, which
-// overflows after the year 2262.
-func franzTimestamp(ms int64) int64 { return time.Unix(0, ms*1e6).UnixMilli() }
-
 // FranzRead reads with franz-go. It needs Read.Expect or Read.Max to know when it has read all records.
 func FranzRead(ctx context.Context, r Read) (Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout())
