@@ -105,7 +105,10 @@ func (r *run) one(ctx context.Context, c string) error {
 		for _, t := range append([]topic{{r.prefix, r.written}}, r.mirrored...) {
 			group, half := r.prefix+"-"+c+"-"+t.name, t.count/2
 			for session, n := range []int{half, t.count - half} {
-				recs, err := r.c.consume(ctx, t.name, group, n, c == "kip848")
+				// Each session has its own minute, because each waits 3 s for its first rebalance, and there are two for every topic.
+				sessionCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+				recs, err := r.c.consume(sessionCtx, t.name, group, n, c == "kip848")
+				cancel()
 				r.print(c, t.name, "", session+1, recs)
 				if err != nil {
 					return fmt.Errorf("%s, session %d, %d of %d records: %w", t.name, session+1, len(recs), n, err)
