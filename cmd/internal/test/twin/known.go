@@ -57,7 +57,7 @@ func KnownFaults() []KnownFault {
 		{"a group is deleted at the destination", ": " + synced + "stray-delete-group readers; settle", "has no offset instead of 8"},
 		// the switch hangs or is refused
 		{"a topic is deleted at the destination", ": create alpha 1; write alpha 0 3; settle; stray-delete alpha; switch", "alpha"},
-		{"a write past the proxy", ": create alpha 1; write alpha 0 3; stray-write alpha 0", "the verdict is silent"},
+		{"a write past the proxy", ": create alpha 1; write alpha 0 3; settle; stray-write alpha 0", "the verdict is silent"},
 		{"a broken file", ": break-file", "the verdict is silent"},
 		{"a misspelled pattern", ": misspell", "the verdict is silent"},
 		{"a ledger that is not compacted", ": spoil-ledger", "the verdict is silent"},
