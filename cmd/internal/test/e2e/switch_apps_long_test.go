@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -54,7 +55,7 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 	for i := range rounds(20) {
 		flags := []string{"--to", []string{e2e.Standby, e2e.Primary}[i%2]}
 		if i < 2 {
-			s.noWarning(ctx, flags)
+			s.noWarning(ctx, flags, i > 0)
 		}
 		s.standstills()
 		var report switchover.Report
@@ -96,12 +97,20 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 }
 
 // noWarning checks that the documented rights satisfy every gate. A busy machine may leave a request without a response once.
-func (s *appsSite) noWarning(ctx context.Context, flags []string) {
+//
+// Until the clients have been on both clusters, the check rightly warns that their SCRAM logins are untried on the other one.
+func (s *appsSite) noWarning(ctx context.Context, flags []string, loginsTried bool) {
+	expected := func(g switchover.Gate) bool {
+		if !loginsTried && strings.HasPrefix(g.Text, "it is not known whether the destination accepts the login") {
+			return true
+		}
+		return g.Level == switchover.OK
+	}
 	assert.NoError(s.t, await.Poll{Every: time.Second, Limit: 20 * time.Second}.For(ctx, func(context.Context) error {
 		var check switchover.Check
 		out, _ := s.b.TrySwitch(ctx, append(flags, "--check", "--json")...)
 		require.NoError(s.t, json.Unmarshal([]byte(out), &check))
-		if left := slices.DeleteFunc(check.Gates, func(g switchover.Gate) bool { return g.Level == switchover.OK }); len(left) > 0 {
+		if left := slices.DeleteFunc(check.Gates, expected); len(left) > 0 {
 			return fmt.Errorf("%+v", left)
 		}
 		return nil
