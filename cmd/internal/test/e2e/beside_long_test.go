@@ -118,6 +118,7 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 	require.Regexp(t, "(?s)Appended 16 records.*s-compacted-0: the topic is compacted.*s-new-0: this cluster has no such topic",
 		string(out))
 	s.Launch()
+	awaitMarkers(s.ctx, t, s.Bootstrap(), "s-plain")
 	require.Len(t, s.dump(s.Bootstrap(), "s-plain", 0), 17)
 	comesTo("Earlier runs have appended 16 records", "late", "list", "--regex", "s-(wide|plain)")
 }

@@ -113,6 +113,18 @@ func end(ctx context.Context, t *testing.T, bootstrap, topic string) int64 {
 	return o.Offset
 }
 
+// awaitMarkers waits until read_committed consumers can read all that partition 0 has. A coordinator responds to a commit before it writes
+// the transaction's markers, so a command that has committed may end before its records can be read.
+func awaitMarkers(ctx context.Context, t *testing.T, bootstrap, topic string) {
+	t.Helper()
+	written := end(ctx, t, bootstrap, topic)
+	until(ctx, t, "the markers in "+topic, func() bool {
+		stable, err := oracle.ListOffset(ctx, bootstrap, topic, 0, oracle.ReadCommitted, oracle.Latest)
+		require.NoError(t, err)
+		return stable.Offset >= written
+	})
+}
+
 // sameEverywhere compares every partition through every instance with the source.
 func sameEverywhere(ctx context.Context, t *testing.T, f e2e.Fleet, topic string, partitions int32) (shown int) {
 	t.Helper()

@@ -56,6 +56,7 @@ func TestMigrationRunbook(t *testing.T) {
 	l1.once(line("lockstep diverged list"), "audit")
 	l1.once(line("lockstep diverged export --all --output diverged.jsonl"), "^Exported 1 record ")
 	l1.once(line("lockstep diverged import --all --input diverged.jsonl"), `Imported 1 record\.`)
+	awaitMarkers(c.ctx, t, c.address(), "audit")
 	require.Contains(t, log(c.ctx, t, c.address(), "audit"), "forgotten")
 
 	leaveLockstep(c, g, w, line)

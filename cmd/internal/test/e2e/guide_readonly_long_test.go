@@ -56,6 +56,7 @@ func TestMigrationFromAReadOnlyCluster(t *testing.T) {
 	put(c.ctx, t, old.Bootstrap(), "audit", end(c.ctx, t, old.Bootstrap(), "audit"), "forgotten")
 	l1.say("lockstep late list", "^Cluster old has 1 ")
 	l1.once("lockstep late append --all", `Appended 1 record\.`)
+	awaitMarkers(c.ctx, t, c.address(), "audit")
 	require.Contains(t, log(c.ctx, t, c.address(), "audit"), "forgotten")
 
 	topics, err := admin(t, old).ListTopics(c.ctx)

@@ -56,6 +56,7 @@ func TestStopWithTroubledSource(t *testing.T) {
 		<-done
 		s.says("late", "append", "--topic", "s-killed")
 		s.says("late", "append", "--topic", "s-killed")
+		awaitMarkers(s.ctx, t, s.Bootstrap(), "s-killed")
 		require.True(t, slices.Equal(s.contents(src.Bootstrap(), "s-killed"), s.contents(s.Bootstrap(), "s-killed")))
 	})
 	s.run("deleted topic", func(t *testing.T, s stopSite) {

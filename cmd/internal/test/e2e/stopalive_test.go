@@ -124,7 +124,7 @@ func stopOpenTransaction(t *testing.T, s stopSite) {
 	all, _ = s.says("late", "append", "--topic", topic)
 	require.Equal(t, "Appended 5 records.\n", all)
 	s.waitGauge("late_records", topic, 0)
-	until(s.ctx, t, "the append is stable", func() bool { return len(s.contents(s.Bootstrap(), topic)) >= 125 })
+	awaitMarkers(s.ctx, t, s.Bootstrap(), topic)
 	require.ElementsMatch(t, s.contents(s.src.Bootstrap(), topic), s.contents(s.Bootstrap(), topic))
 }
 
@@ -162,6 +162,7 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 	s.says("late", "append", "--topic", topic)
 	all, _ = s.says("late", "append", "--topic", topic)
 	require.Equal(t, fmt.Sprintf("Appended 0 records.\nEarlier runs have appended %d records.\n", n), all)
+	awaitMarkers(s.ctx, t, s.Bootstrap(), topic)
 	require.True(t, slices.Equal(s.contents(s.src.Bootstrap(), topic), s.contents(s.Bootstrap(), topic)), "each record once, in order")
 	s.waitGauge("late_records", topic, 0)
 }
