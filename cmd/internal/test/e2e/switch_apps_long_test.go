@@ -101,10 +101,10 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 // Until the clients have been on both clusters, the check rightly warns that their SCRAM logins are untried on the other one.
 func (s *appsSite) noWarning(ctx context.Context, flags []string, loginsTried bool) {
 	expected := func(g switchover.Gate) bool {
-		if !loginsTried && strings.HasPrefix(g.Text, "it is not known whether the destination accepts the login") {
+		if g.Level == switchover.OK {
 			return true
 		}
-		return g.Level == switchover.OK
+		return !loginsTried && warnsOnlyOfUntriedLogins(g)
 	}
 	assert.NoError(s.t, await.Poll{Every: time.Second, Limit: 20 * time.Second}.For(ctx, func(context.Context) error {
 		var check switchover.Check
@@ -115,6 +115,15 @@ func (s *appsSite) noWarning(ctx context.Context, flags []string, loginsTried bo
 		}
 		return nil
 	}))
+}
+
+func warnsOnlyOfUntriedLogins(g switchover.Gate) bool {
+	for cause := range strings.SplitSeq(g.Text, "; ") {
+		if !strings.HasPrefix(cause, "it is not known whether the destination accepts the login") {
+			return false
+		}
+	}
+	return g.Level == switchover.Warning
 }
 
 // Two loops of KIP-848 commit in transactions. Another team's group reads a topic that Lockstep's user may not see.
