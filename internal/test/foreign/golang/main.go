@@ -66,9 +66,7 @@ func main() {
 	r := run{name: name, c: all[name], prefix: a["prefix"] + "-" + name, mirrored: mirrored}
 	for _, c := range strings.Split(a["cases"], ",") {
 		began := time.Now()
-		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		err := r.one(ctx, c)
-		cancel()
+		err := r.one(c)
 		if err != nil {
 			line(map[string]any{"client": name, "case": c, "error": err.Error()})
 			continue
@@ -85,7 +83,30 @@ type run struct {
 	written  int
 }
 
-func (r *run) one(ctx context.Context, c string) error {
+// operationTimeout limits one call of a client. A case has no limit of its own, because its calls grow with the number of topics.
+const operationTimeout = time.Minute
+
+func withTimeout[T any](operation func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), operationTimeout)
+	defer cancel()
+	return operation(ctx)
+}
+
+func (r *run) consume(topic, group string, n int, newProtocol bool) ([]rec, error) {
+	return withTimeout(func(ctx context.Context) ([]rec, error) { return r.c.consume(ctx, topic, group, n, newProtocol) })
+}
+
+func (r *run) share(topic, group string, n int) ([]rec, error) {
+	return withTimeout(func(ctx context.Context) ([]rec, error) { return r.c.share(ctx, topic, group, n) })
+}
+
+func (r *run) transact(topic string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), operationTimeout)
+	defer cancel()
+	return r.c.txn(ctx, topic, r.mirrored[0].name, topic+"-offsets", topic+"-id")
+}
+
+func (r *run) one(c string) error {
 	switch c {
 	case "produce":
 		for _, codec := range r.c.codecs() {
@@ -93,7 +114,7 @@ func (r *run) one(ctx context.Context, c string) error {
 			for i := range 10 {
 				vs = append(vs, fmt.Sprintf("%s %s %d %s", r.name, codec, i, strings.Repeat("compressible ", 20)))
 			}
-			recs, err := r.c.produce(ctx, r.prefix, codec, vs)
+			recs, err := withTimeout(func(ctx context.Context) ([]rec, error) { return r.c.produce(ctx, r.prefix, codec, vs) })
 			if err != nil {
 				return fmt.Errorf("%s: %w", codec, err)
 			}
@@ -105,10 +126,7 @@ func (r *run) one(ctx context.Context, c string) error {
 		for _, t := range append([]topic{{r.prefix, r.written}}, r.mirrored...) {
 			group, half := r.prefix+"-"+c+"-"+t.name, t.count/2
 			for session, n := range []int{half, t.count - half} {
-				// Each session has its own minute, because each waits 3 s for its first rebalance, and there are two for every topic.
-				sessionCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-				recs, err := r.c.consume(sessionCtx, t.name, group, n, c == "kip848")
-				cancel()
+				recs, err := r.consume(t.name, group, n, c == "kip848")
 				r.print(c, t.name, "", session+1, recs)
 				if err != nil {
 					return fmt.Errorf("%s, session %d, %d of %d records: %w", t.name, session+1, len(recs), n, err)
@@ -119,7 +137,7 @@ func (r *run) one(ctx context.Context, c string) error {
 	case "end":
 		return r.end()
 	case "admin":
-		v, err := r.c.admin(ctx, r.prefix+"-new", r.mirrored[0].name)
+		v, err := withTimeout(func(ctx context.Context) (adminView, error) { return r.c.admin(ctx, r.prefix+"-new", r.mirrored[0].name) })
 		if err != nil {
 			return err
 		}
@@ -127,20 +145,20 @@ func (r *run) one(ctx context.Context, c string) error {
 		return nil
 	case "txn":
 		t := r.prefix + "-txn"
-		if err := r.c.txn(ctx, t, r.mirrored[0].name, t+"-offsets", t+"-id"); err != nil {
+		if err := r.transact(t); err != nil {
 			return err
 		}
-		recs, err := r.c.consume(ctx, t, t, 5, false)
+		recs, err := r.consume(t, t, 5, false)
 		r.print(c, t, "", 0, recs)
 		return err
 	case "share":
-		recs, err := r.c.share(ctx, r.prefix, r.prefix+"-share", r.written)
+		recs, err := r.share(r.prefix, r.prefix+"-share", r.written)
 		r.print(c, r.prefix, "", 0, recs)
 		if err != nil {
 			return err
 		}
 		m := r.mirrored[0]
-		recs, err = r.c.share(ctx, m.name, r.prefix+"-share-mirrored", m.count)
+		recs, err = r.share(m.name, r.prefix+"-share-mirrored", m.count)
 		r.print(c, m.name, "", 0, recs)
 		return err
 	}
