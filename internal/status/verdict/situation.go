@@ -382,10 +382,12 @@ func (v *Verdict) correctState(s *SiteFacts, blocked bool) {
 	}
 }
 
-// isPlannedSwitch reports whether c is `lockstep switch` without --source-lost. That flag is the older spelling of --to destination --lost.
-// The newer flag --lost is not checked.
+// isPlannedSwitch reports whether c is `lockstep switch` without --lost, and without its older spelling --source-lost.
 func isPlannedSwitch(c problem.Command) bool {
-	return c.Ours() && c[1] == "switch" && !slices.Contains(c, "--source-lost")
+	if !c.Ours() || c[1] != "switch" {
+		return false
+	}
+	return !slices.Contains(c, "--lost") && !slices.Contains(c, "--source-lost")
 }
 
 func (v *Verdict) describeFailedOverTo(s *SiteFacts, all []problem.Problem) {

@@ -82,6 +82,16 @@ func TestRefusedClientsAreNotSentToABrokenCopy(t *testing.T) {
 	require.Equal(t, Step{Text: mendFirst}, got.Next)
 }
 
+// The command line refuses --source-lost beside --to.
+func TestAdviceSaysOnlyOnceThatAClusterIsLost(t *testing.T) {
+	f := newWorld().facts()
+	f.LedgerFresh = false
+	f.LedgerRead = ago(600)
+	got := Judge(f)
+	got.ApplySites(&SiteFacts{From: "a", To: "b", FromHasClients: true, FromReadable: true, FromLedgerReplaced: true, WavesElsewhere: true})
+	require.Equal(t, problem.Run("switch --to a --lost"), got.Command)
+}
+
 func TestASilentClusterIsGoneBeforeTheMirrorIsSure(t *testing.T) {
 	for ledgerSilent, want := range map[bool]Situation{true: IsGone, false: IsNotReady} {
 		w := newWorld()
