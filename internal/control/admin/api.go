@@ -126,11 +126,13 @@ func readJSON(w http.ResponseWriter, r *http.Request, into any) error {
 }
 
 func isLocalhostOrIP(host string) bool {
-	h, _, err := net.SplitHostPort(host)
-	if err != nil {
-		h = host
-	}
-	return h == "localhost" || net.ParseIP(h) != nil
+	name := hostname(host)
+	return name == "localhost" || net.ParseIP(name) != nil
+}
+
+// hostname returns a Host header without its port, and without the brackets of an IPv6 address.
+func hostname(host string) string {
+	return (&url.URL{Host: host}).Hostname()
 }
 
 // statusOf returns the HTTP status for a kind of error.

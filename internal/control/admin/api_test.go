@@ -102,6 +102,7 @@ func TestCommandRefusals(t *testing.T) {
 		{js, "", `{"verb":"stop","topics":["` + strings.Repeat("x", maxBody) + `"]}`, 400, "larger"},
 		{"text/plain", "", `{"verb":"stop","all":true}`, 400, "content type"},
 		{js, "evil.example:80", `{"verb":"stop","all":true}`, 400, "without token"},
+		{js, "[::1]", `{"verb":"explode","all":true}`, 400, "unknown verb"}, // on port 80, clients send the address alone
 	} {
 		code, text := post(t, base+"/v1/commands", "", x.kind, x.host, x.body)
 		require.Equal(t, x.code, code, x.body[:min(len(x.body), 60)])

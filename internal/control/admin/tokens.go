@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -117,7 +116,7 @@ func fromForeignPage(r *http.Request) bool {
 // isPrivateHost reports whether host is certainly not the name of a public web site. That is true of IP addresses, and of local names such
 // as those that a sidecar or a tunnel uses to reach the loopback address.
 func isPrivateHost(host string) bool {
-	name := strings.TrimSuffix(strings.ToLower((&url.URL{Host: host}).Hostname()), ".")
+	name := strings.TrimSuffix(strings.ToLower(hostname(host)), ".")
 	dot := strings.LastIndexByte(name, '.')
 	return dot < 0 || net.ParseIP(name) != nil || slices.Contains([]string{"localhost", "local", "internal", "svc"}, name[dot+1:])
 }
