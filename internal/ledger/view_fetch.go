@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -504,6 +505,15 @@ func (v *View) reconcileReload(p int32, found map[string]decodedEntry) {
 			v.dropGlobal(key)
 		}
 	}
+	// An unreadable entry that the ledger no longer has must not keep writers from storing a new one.
+	maps.DeleteFunc(v.unreadable, func(name string, _ error) bool {
+		key, err := ParseKey([]byte(name))
+		if err != nil {
+			return false
+		}
+		_, kept := found[name]
+		return !kept && key.LedgerPartition() == p
+	})
 }
 
 // handleOutOfRange handles OFFSET_OUT_OF_RANGE for a fetch at off. Either records were deleted before this instance began to read, or the

@@ -253,6 +253,30 @@ func TestReloadCompares(t *testing.T) {
 	require.ErrorIs(t, v.Partition("orders", 2).Err, ErrLost)
 }
 
+func TestAnUnreadableEntryEndsWithTheLogsTail(t *testing.T) {
+	v := NewView(ViewOptions{Logger: slog.New(slog.DiscardHandler)})
+	read := func(keys ...Key) {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		for n := range int32(Partitions) {
+			v.parts[n].reset(0)
+			v.parts[n].reload = true
+			v.parts[n].loading = map[string]decodedEntry{}
+			for _, k := range keys {
+				if k.LedgerPartition() == n {
+					v.parts[n].loading[k.String()] = decodedEntry{key: k, err: ErrNewer}
+				}
+			}
+			v.finishLoading(n)
+		}
+	}
+	kept := Key{Kind: KindMirror, ID: "kept"}
+	read(kept, Key{Kind: KindMirror, ID: "lost"}, Key{Kind: KindConfigs, ID: "lost"})
+	require.Len(t, v.UnreadableEntries(), 3)
+	read(kept)
+	require.Equal(t, map[string]error{kept.String(): ErrNewer}, v.UnreadableEntries())
+}
+
 func FuzzLastBatch(f *testing.F) {
 	f.Add(encodeBatch(1, 0, 0, true, []entry{{key: "orders/1", value: []byte("{}")}, {key: "orders/2"}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
