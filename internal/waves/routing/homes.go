@@ -87,11 +87,18 @@ func (h homes) Group(name string) (_ waves.Home, sure bool) {
 			return h.homeOf(mirror), true
 		}
 	}
+	// Read the selection only once, because a reload of the configuration may add or remove the waves at any moment.
 	sel := h.s.Selection(h.mirror)
-	if sel != nil && sel.OfGroup(name) != "" {
+	switch {
+	case sel == nil:
+		return waves.Home{}, true
+	case sel.OfGroup(name) != "":
 		return h.homeOf(sel.OfGroup(name)), true
+	case sel.Mirror() == h.mirror:
+		// This front serves the rest of the mirror, and no wave.
+		return waves.Home{}, true
 	}
-	return waves.Home{}, !h.s.IsWave(h.mirror) || h.s.OnFirstCluster(h.mirror) || !h.s.OnFirstCluster(sel.Mirror())
+	return waves.Home{}, h.s.OnFirstCluster(h.mirror) || !h.s.OnFirstCluster(sel.Mirror())
 }
 
 // Find queries the source to determine which cluster each group belongs to. It is for groups that no wave is known to own. Such a group
