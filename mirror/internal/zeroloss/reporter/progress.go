@@ -113,7 +113,9 @@ func (r *Reporter) writeProgress(ctx context.Context, addr string, parts partiti
 			// If the leader has changed, the mirror finds out again where the copy ends, and then reports its progress anew.
 			r.engine.RefreshDest()
 			_, refused := errors.AsType[*kerr.Error](end.Err)
-			noResponse = end.Err != nil && !refused
+			if end.Err != nil && !refused {
+				noResponse = true
+			}
 		}
 	}
 	if len(confirmed) == 0 {
