@@ -82,12 +82,12 @@ func addInstances(a *textOutput, is []control.Instance) {
 // formatLedgerLag formats how far an instance is behind in reading the ledger. Each instance confirms in the ledger which partition states
 // it has read. The argument is the number of states that the instance has not confirmed yet. It is negative before the instance's first
 // confirmation.
-func formatLedgerLag(records int64) string {
+func formatLedgerLag(states int64) string {
 	switch {
-	case records < 0:
+	case states < 0:
 		return "all of it"
-	case records == 0:
+	case states == 0:
 		return "nothing"
 	}
-	return plural.Of(records, "record")
+	return "the state of " + plural.Of(states, "partition")
 }
