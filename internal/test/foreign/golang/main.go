@@ -137,7 +137,9 @@ func (r *run) one(c string) error {
 	case "end":
 		return r.end()
 	case "admin":
-		v, err := withTimeout(func(ctx context.Context) (adminView, error) { return r.c.admin(ctx, r.prefix+"-new", r.mirrored[0].name) })
+		v, err := withTimeout(func(ctx context.Context) (adminView, error) {
+			return r.c.admin(ctx, r.prefix+"-new", r.mirrored[0].name)
+		})
 		if err != nil {
 			return err
 		}
