@@ -83,6 +83,7 @@ func TestUnless(t *testing.T, realCluster bool, f func(testing.TB)) {
 func Run(t *testing.T, o Options, f func(*T)) {
 	t.Helper()
 	Require(t)
+	initSharedKgoLock(t)
 	if o.Net.Latency == 0 {
 		o.Net.Latency = 250 * time.Microsecond
 	}
