@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
@@ -111,6 +112,9 @@ func (s *Syncer) checkLocalRecords(
 	}
 
 	full, records, err := s.nonEmptyPartitions(ctx, name)
+	if ask.Absent(err) || errors.Is(err, kerr.NotLeaderForPartition) {
+		return ErrPending // The brokers disagree about the topic, as they do for a moment after Lockstep has created it.
+	}
 	if err != nil {
 		return err
 	}
