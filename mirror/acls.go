@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/acls"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
@@ -177,6 +178,9 @@ func (s *runningMirror) readOnlyTopics() map[string]bool {
 			// A drill's topic is left out. If it counted as read-only, the sync would remove Write ACLs for the topic name *. Clients need
 			// these ACLs to write to topics that have failed over.
 			return
+		}
+		if deletenote.IsHidden(s.m.opts.View, e.Topic) {
+			return // A deleted topic's hidden copy never fails over, and must not hold back the ACLs either.
 		}
 		out[e.Topic] = out[e.Topic] || s.closedForWrites(e)
 	})

@@ -19,6 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -59,6 +60,9 @@ type MirrorOptions struct {
 	// DeleteAfter is how long the copy of a topic is kept after the source has deleted the topic. A switch deletes the copy sooner if a
 	// client has deleted the topic through a front. The copy stays if DeleteAfter is 0, or if the source has lost many topics at once.
 	DeleteAfter time.Duration
+	// UndoFor, if above 0, hides the copy of a deleted topic from clients, and keeps its records for this long. If the topic's name is needed
+	// earlier, the records move to an archive. DeleteAfter must then be 0.
+	UndoFor time.Duration
 	// Waves says how a mirror is divided into waves, and may be nil. The divided mirror and each of its waves need an entry of their own in
 	// [Options.Mirrors], all with the same settings.
 	Waves *waves.Selection
@@ -227,6 +231,7 @@ func New(o Options) (*Manager, error) {
 		m.mirrors = append(m.mirrors, s)
 	}
 	metrics.SetAbsentLister(m.absentPartitions)
+	metrics.SetHiddenTest(func(topic string) bool { return deletenote.IsHidden(o.View, topic) })
 	metrics.SetTopicLookup(o.View.HasTopic)
 	if o.Registerer != nil {
 		o.Registerer.MustRegister(m.failovers.Collector())

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/entities"
@@ -172,6 +173,8 @@ func anyMirrored(view *ledger.View, counts func(*ledger.PartitionState) bool) (f
 			// A switch has moved the clients for good, and the partition is about to fail over.
 		case ledger.IsDrillTopic(p.Topic):
 			// A drill's stand-in topic doesn't count, because it can be mirrored even after all real topics have failed over.
+		case deletenote.IsHidden(view, p.Topic):
+			// A deleted topic's hidden copy never fails over.
 		default:
 			found = counts(r)
 		}

@@ -61,7 +61,7 @@ func TryTopics(
 // TrySpool returns why the destination would refuse to create a spool, or nil.
 func TrySpool(ctx context.Context, dst *kadm.Client) error {
 	least := map[string]string{}
-	for _, c := range spoolConfigs(1) {
+	for _, c := range topicadmin.SpoolConfigs(1, spoolRetention) {
 		if c.Needed {
 			least[c.Key] = c.Values[len(c.Values)-1]
 		}

@@ -46,6 +46,7 @@ func (m *Manager) newSyncer(s *runningMirror) *topics.Syncer {
 		Refresh:       s.o.Refresh,
 		RetryMin:      s.o.RetryMin,
 		DeleteAfter:   s.o.DeleteAfter,
+		UndoFor:       s.o.UndoFor,
 	}
 	if s.o.ReplicationFactor > 0 {
 		o.Replicas = int16(s.o.ReplicationFactor)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"sync"
 	"time"
 
@@ -106,30 +105,13 @@ func (s *spoolAdmin) create(ctx context.Context, topic string, exists bool) erro
 		return grown.Error()
 	}
 	replicas := len(parts[0].Replicas)
-	err = topicadmin.CreateWithBest(ctx, admin, name, int32(len(parts)), int16(replicas), spoolConfigs(replicas))
+	err = topicadmin.CreateWithBest(ctx, admin, name, int32(len(parts)), int16(replicas), topicadmin.SpoolConfigs(replicas, spoolRetention))
 	if errors.Is(err, kerr.TopicAlreadyExists) {
 		return nil
 	}
 	return err
 }
 
-// spoolConfigs returns the required and the preferred configs of a spool. The spool's records must be neither compacted nor deleted while
-// their transaction is open. The shortest accepted retention is one day. That is ample, because by default brokers let a transaction stay
-// open for only 15 minutes.
-func spoolConfigs(replicas int) []topicadmin.ConfigChoice {
-	return []topicadmin.ConfigChoice{
-		// If the destination refuses these configs, they are validated one by one, in this order. A policy for new topics may demand
-		// min.insync.replicas, and would refuse every attempt without it. So it comes first.
-		{Key: "min.insync.replicas", Values: []string{strconv.Itoa(replicas/3 + 1)}},
-		{Key: "cleanup.policy", Values: []string{"delete"}, Needed: true},
-		{Key: "retention.bytes", Values: []string{"-1"}, Needed: true},
-		{Key: "retention.ms", Values: []string{"-1", "604800000", "86400000"}, Needed: true},
-		// A record in the spool can be as large as the source's largest batch.
-		{Key: "max.message.bytes", Values: []string{strconv.Itoa(100 << 20), strconv.Itoa(8 << 20), strconv.Itoa(2 << 20)}},
-		// An unclean election could lose records of the spool. With zero_loss, producers already have acknowledgements for these records,
-		// and the destination has no other copy of them.
-		{Key: "unclean.leader.election.enable", Values: []string{"false"}},
-		{Key: "segment.bytes", Values: []string{strconv.Itoa(128 << 20)}},
-		{Key: "compression.type", Values: []string{"producer"}},
-	}
-}
+// spoolRetention is the shortest retention that a spool may have. That is ample, because by default brokers let a transaction stay open for
+// only 15 minutes.
+const spoolRetention = 24 * time.Hour

@@ -176,6 +176,9 @@ func (m *Mirror) Fingerprint() map[string]string {
 	if m.Topics.DeleteAfter > 0 {
 		out["topics.delete_after"] = m.Topics.DeleteAfter.Std().String()
 	}
+	if m.Topics.UndoFor > 0 {
+		out["topics.undo_for"] = m.Topics.UndoFor.Std().String()
+	}
 	if m.Topics.OnExclude == OnExcludeHold {
 		out["topics.on_exclude"] = string(OnExcludeHold)
 	}

@@ -182,7 +182,8 @@ type Topics struct {
 	Include     []string  `yaml:"include" doc:"Expressions for the topics to mirror."`
 	Exclude     []string  `yaml:"exclude" doc:"Those to leave out."`
 	OnExclude   OnExclude `yaml:"on_exclude" doc:"For a mirrored topic that exclude begins to match. failover (also stop): it is opened for writes at once. hold: it stands still and stays read-only."`
-	DeleteAfter Duration  `yaml:"delete_after" doc:"How long the copy of a [deleted topic](topics.md#deleted-topics) is kept. 0: until you decide."`
+	DeleteAfter Duration  `yaml:"delete_after" doc:"Without undo_for: how long the visible copy of a deleted topic is kept. 0: until you decide."`
+	UndoFor     Duration  `yaml:"undo_for" doc:"Hides the copy of a [deleted topic](topics.md#deleted-topics), and keeps its records for this long. init --standby writes 7d. 0: the copy stays visible."`
 	SourceIDs   SourceIDs `yaml:"source_ids" doc:"Which topics show [the source's topic id](clients.md#topic-ids): new or all."`
 	BeginAt     BeginAt   `yaml:"begin_at" doc:"[Where the copies begin](../how-to/mirroring.md#begin-at-the-end-or-at-a-time): start, end, or a time such as 2026-01-31T08:00:00Z."`
 	BeginFor    []string  `yaml:"begin_for" doc:"Expressions for the topics to which that applies."`

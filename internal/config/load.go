@@ -345,6 +345,9 @@ func (m *Mirror) check(key string, bad reportFunc) {
 	if m.FetchMaxBytes > maxWireSize {
 		bad(key+".fetch_max_bytes", "%s is more than Kafka's protocol can say (at most %d)", m.FetchMaxBytes, maxWireSize)
 	}
+	if m.Topics.UndoFor > 0 && m.Topics.DeleteAfter > 0 {
+		bad(key+".topics.delete_after", "can't be combined with undo_for, which deletes the copies too: remove it")
+	}
 	if m.MetadataRefresh < Duration(1e8) {
 		bad(key+".metadata_refresh", "%s is below 100ms", m.MetadataRefresh)
 	}

@@ -182,6 +182,30 @@ func (s *Service) failBackRetired(ctx context.Context, r Request) error {
 	return nil
 }
 
+// failOverHiddenCopies applies an operator's failover to the selected copies that topics.undo_for hides. A copy that the request names
+// becomes visible again, and is then failed over like any other. The remaining copies stay hidden, and give up their names.
+func (s *Service) failOverHiddenCopies(ctx context.Context, r Request) error {
+	if r.Poll {
+		return nil
+	}
+	var notes []*ledger.Note
+	for _, f := range s.deletionNotes(r.Selection) {
+		if h := deletenote.HiddenCopy(s.o.View, f.Topic); h != nil {
+			next := *h
+			next.Restored = len(r.Topics) > 0
+			next.FailedOver = true
+			notes = append(notes, next.Note(f.Topic))
+		}
+	}
+	if len(notes) == 0 {
+		return nil
+	}
+	if err := s.o.Writer.PutNotes(ctx, notes...); err != nil {
+		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+	}
+	return nil
+}
+
 // makeOrphansWritable lets an operator's failover unlock a topic that would otherwise stay read-only for ever. The request must name the
 // topic.
 //

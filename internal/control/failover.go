@@ -48,6 +48,9 @@ func (s *Service) failOver(ctx context.Context, r Request) (*Result, error) {
 	if err := s.checkAllowed(r, found); err != nil {
 		return nil, err
 	}
+	if err := s.failOverHiddenCopies(ctx, r); err != nil {
+		return nil, err
+	}
 
 	mirrors := s.mirrorsToSearch(r.Selection, found)
 	var seqs map[string]int64

@@ -7,9 +7,11 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// Partitions returns a mirror's partitions in no particular order. It leaves out the topics of drills.
+// Partitions returns a mirror's partitions in no particular order. It leaves out the topics of drills, and the hidden copies of
+// deleted topics.
 func (s *ClusterPart) Partitions(mirror string) []*ledger.Partition {
 	return s.PartitionsOf(mirror, maps.Keys(s.View.Topics()))
 }
@@ -21,7 +23,7 @@ func (s *ClusterPart) PartitionsOf(mirror string, topics iter.Seq[string]) (out 
 			continue
 		}
 		s.View.EachOf(topic, func(p *ledger.Partition) {
-			if p.Record != nil && p.Record.Mirror == mirror {
+			if p.Record != nil && p.Record.Mirror == mirror && !deletenote.StaysBehind(s.View, p) {
 				out = append(out, p)
 			}
 		})

@@ -276,6 +276,7 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 		Name:              m.Name,
 		UncleanElections:  m.UncleanLeaderElection,
 		DeleteAfter:       m.Topics.DeleteAfter.Std(),
+		UndoFor:           m.Topics.UndoFor.Std(),
 		WatchAfterStop:    m.WatchAfterFailover.Std(),
 		ReplicationFactor: m.ReplicationFactor,
 		MinCompactionLag:  m.MinCompactionLag.Std(),

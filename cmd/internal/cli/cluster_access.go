@@ -89,15 +89,20 @@ func (d *partitionFlags) suggest(verb string) problem.Command {
 	return c
 }
 
-// load checks the flags, and returns the configuration and the destination's client options.
-func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo.Opt, err error) {
+// loadFile checks the flags, and returns the configuration as the file has it.
+func (d *partitionFlags) loadFile() (_ *config.Config, err error) {
 	if d.sel.Regex != "" {
 		d.regex, err = regexp.Compile("^(?:" + d.sel.Regex + ")$")
 		if err != nil {
-			return nil, nil, &usageError{fmt.Errorf("--regex: %w", err)}
+			return nil, &usageError{fmt.Errorf("--regex: %w", err)}
 		}
 	}
-	c, err = config.Load(d.config)
+	return config.Load(d.config)
+}
+
+// load checks the flags, and returns the configuration and the destination's client options.
+func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo.Opt, err error) {
+	c, err = d.loadFile()
 	if err == nil {
 		c, err = chooseDestination(ctx, c, d.defaultCluster)
 	}

@@ -30,17 +30,23 @@ own offset, the epoch -1, and in JSON the origin "direct".
 
 A record counts only with evidence that the cluster in use lacks it. So after a switch, the command waits until the mirror back
 has compared the logs. While a copy is behind, it may ask the source too. If a partition can't be judged, the command finishes
-the others, names it, and fails.`
+the others, names it, and fails.
+
+` + deletedLong
 
 func divergedListCommand() *cobra.Command {
 	var d partitionFlags
 	var asJSON bool
+	var deleted *bool
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the hidden diverged records, by ranges",
 		Long:  divergedLong + "\n\nOne row for each leader epoch; holes inside a range are possible.\n\n" + exitCodes,
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if *deleted {
+				return d.listDeletedTopics(cmd, asJSON)
+			}
 			type row struct {
 				Topic     string `json:"topic"`
 				Partition int32  `json:"partition"`
@@ -106,6 +112,7 @@ func divergedListCommand() *cobra.Command {
 		},
 	}
 	d.register(cmd)
+	deleted = deletedFlag(cmd)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	return cmd
@@ -120,12 +127,16 @@ func divergedExportCommand() *cobra.Command {
 
 One JSON object for each record: topic, partition, offset and leader epoch as they were shown, timestamp in milliseconds,
 key, value and headers [{key, value}] in base64 (null where they are null), and origin: mirrored from the source, native
-if a client wrote it here, or direct. If the log names the record's producer, there is also producer {id, epoch, sequence}, in a
+if a client wrote it here, direct, or deleted. If the log names the record's producer, there is also producer {id, epoch, sequence}, in a
 transaction with commit, the offset of its marker. The import needs that to recognise retries and transactions.
 
 ` + exitCodes,
 	}
+	deleted := deletedFlag(cmd)
 	return d.setUpExport(cmd, func(ctx context.Context, to *json.Encoder) error {
+		if *deleted {
+			return d.exportDeletedTopics(ctx, to)
+		}
 		incomplete, err := d.scanDiverged(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
 			return s.Each(ctx, func(r diverged.Record) error {
 				return to.Encode(diverged.Line{Topic: p.Topic, Partition: p.Partition, Record: r})

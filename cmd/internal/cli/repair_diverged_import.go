@@ -181,8 +181,13 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	}
 	var n diverged.Imported
 	err = withView(cmd.Context(), dest, func(view *ledger.View) (err error) {
-		// The filtered partitions are not needed. The call is made so that a mistyped --topic causes an error.
-		_, err = d.parts.filter(view.All())
+		// The filtered partitions are not needed. The call is made so that a mistyped --topic causes an error. A topic that was never
+		// mirrored into this cluster is only in the other cluster's ledger.
+		known := view.All()
+		if other := invocationOf(cmd.Context()).otherLedger; other != nil {
+			known = append(known, other.All()...)
+		}
+		_, err = d.parts.filter(known)
 		if err == nil {
 			d.im.View = view
 			n, err = d.im.Run(cmd.Context())

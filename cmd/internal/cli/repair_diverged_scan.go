@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/repair/diverged"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -94,6 +95,9 @@ func (d *partitionFlags) scanDiverged(
 			return errors.Join(incompleteScanError(incomplete), err)
 		}
 		for _, p := range all {
+			if deletenote.IsHidden(v, p.Topic) {
+				continue // An import of these records would bring a deleted topic's data back.
+			}
 			s, err := r.Scan(ctx, v, p)
 			if err != nil {
 				return err

@@ -173,3 +173,26 @@ func Leader(ctx context.Context, cl *kgo.Client, topic string, partition int32) 
 	p.read(q, resp)
 	return p.Leader(topic, partition)
 }
+
+// atLeaderTimeout limits [AtLeader], without the time in which bytes are moving.
+const atLeaderTimeout = 30 * time.Second
+
+// AtLeader calls f with a partition's leader, and with a target that every leader epoch matches. It retries while a leader is being elected.
+func AtLeader(
+	ctx context.Context,
+	cl *kgo.Client,
+	topic string,
+	partition int32,
+	f func(context.Context, kmsg.Requestor, logread.Target) error,
+) error {
+	ctx, cancel := transit.WithTimeout(ctx, atLeaderTimeout)
+	defer cancel()
+	return Retry(ctx, func() error {
+		leader, t, err := Leader(ctx, cl, topic, partition)
+		if err != nil {
+			return err
+		}
+		t.Epoch = logread.AnyEpoch
+		return f(ctx, leader, t)
+	})
+}

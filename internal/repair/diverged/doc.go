@@ -13,5 +13,7 @@
 // Second, a remaining record is reported only if there is evidence that the cluster in use lacks it. A log that no mirror has truncated yet
 // gives no such evidence (await_truncation.go). If the copy is behind its source, the record must be looked up on the source (lookup.go).
 //
+// [DeletedTopics] reads the records that topics.undo_for keeps, which also exist on only one cluster.
+//
 // [Import] writes the records of an export back as new records. It doesn't trust the file, and first looks each record up.
 package diverged

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // Import is one run of `lockstep diverged import`. It reads an export of diverged records, and appends them as new records to their
@@ -412,12 +413,18 @@ func (im *Import) writableState(r writeback.Record) (*ledger.PartitionState, err
 			r.Partition, r.Topic)
 	case p.Err != nil:
 		return nil, p.Err
+	case deletenote.IsHidden(im.View, r.Topic):
+		return nil, errDeleted(r.Topic)
 	case !p.Record.State.Writable():
 		return nil, fmt.Errorf("%s is %s, and takes no writes: "+
 			"import with the configuration of the side where clients write, or move them here first",
 			partkey.Of(r.Topic, r.Partition), p.Record.State)
 	}
 	return p.Record, nil
+}
+
+func errDeleted(topic string) error {
+	return fmt.Errorf("topic %s has been deleted: create it again with at least as many partitions as it had, and repeat this command", topic)
 }
 
 // placeholderState handles a record whose partition is missing from this cluster's ledger. That happens if the clients were switched back
@@ -427,6 +434,9 @@ func (im *Import) placeholderState(ctx context.Context, r writeback.Record, notF
 	s, err := im.source(ctx, im.PairedMirror)
 	if s == nil || s.Ledger == nil || s.Ledger.Partition(r.Topic, r.Partition) == nil {
 		return nil, cmp.Or(err, notFound)
+	}
+	if deletenote.IsHidden(s.Ledger, r.Topic) {
+		return nil, errDeleted(r.Topic)
 	}
 	return &ledger.PartitionState{Mirror: im.PairedMirror, Topic: r.Topic, Partition: r.Partition}, nil
 }

@@ -26,8 +26,9 @@ const (
 	Native   Origin = "native"   // written by a client while the partition was STOPPED
 	// Direct means that a client bypassed Lockstep and wrote to the brokers during mirroring. Clients never saw such a record through
 	// Lockstep, so it is exported with the broker's offset and the leader epoch -1.
-	Direct Origin = "direct"
-	Late   Origin = "late" // exists only on the source, beyond the offset of the failover
+	Direct  Origin = "direct"
+	Late    Origin = "late"    // exists only on the source, beyond the offset of the failover
+	Deleted Origin = "deleted" // belongs to a deleted topic, whose records topics.undo_for keeps
 )
 
 // batchPosition is the offset range and the leader epoch that clients see, or once saw, for a batch, together with the batch's origin. An

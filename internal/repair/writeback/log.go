@@ -10,7 +10,6 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
-	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -35,7 +34,7 @@ type remoteLog struct {
 }
 
 func (l remoteLog) Ends(ctx context.Context) (start, end int64, err error) {
-	err = l.withLeader(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
+	err = ask.AtLeader(ctx, l.cl, l.topic, l.partition, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
 		start, err = logread.OffsetOf(ctx, leader, logread.Start, t)
 		if err == nil {
 			end, err = logread.OffsetOf(ctx, leader, logread.HighWatermark, t)
@@ -50,7 +49,7 @@ func (l remoteLog) Ends(ctx context.Context) (start, end int64, err error) {
 
 func (l remoteLog) Batches(ctx context.Context, from, to int64, f func(protocol.Batch) error) error {
 	return logread.Each(from, to, func(from int64) (c logread.Chunk, err error) {
-		err = l.withLeader(ctx, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
+		err = ask.AtLeader(ctx, l.cl, l.topic, l.partition, func(ctx context.Context, leader kmsg.Requestor, t logread.Target) (err error) {
 			c, err = logread.Read(ctx, leader, logread.Query{Target: t, MaxBytes: 4 << 20, MaxWait: 500 * time.Millisecond}, from, to)
 			return err
 		})
@@ -59,18 +58,4 @@ func (l remoteLog) Batches(ctx context.Context, from, to int64, f func(protocol.
 		}
 		return c, err
 	}, func(b protocol.Batch, _ bool) error { return f(b) })
-}
-
-// withLeader calls f with the partition's leader. It retries while a leader is being elected.
-func (l remoteLog) withLeader(ctx context.Context, f func(context.Context, kmsg.Requestor, logread.Target) error) error {
-	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
-	defer cancel()
-	return ask.Retry(ctx, func() error {
-		leader, t, err := ask.Leader(ctx, l.cl, l.topic, l.partition)
-		if err != nil {
-			return err
-		}
-		t.Epoch = logread.AnyEpoch
-		return f(ctx, leader, t)
-	})
 }

@@ -10,8 +10,8 @@ import (
 )
 
 // addDeletedTopics adds deletions to byMirror, which holds each mirror's input for the verdict. Each topic that was deleted on only one
-// cluster is added as a problem, and so is each partition that keeps records which the source has lost. If many groups, ACLs or other
-// settings have vanished from a mirror's source at once, that is stored in the field Losses.
+// cluster is added as a problem, unless its copy is hidden. So is each partition that keeps records which the source has lost. If many
+// groups, ACLs or other settings have vanished from a mirror's source at once, that is stored in the field Losses.
 //
 // The result is the set of topics that were deleted on the source. The verdict leaves their partitions out.
 func (m *Monitor) addDeletedTopics(byMirror map[string]*verdict.LedgerCounts) map[string]bool {
@@ -19,6 +19,11 @@ func (m *Monitor) addDeletedTopics(byMirror map[string]*verdict.LedgerCounts) ma
 	for _, f := range deletenote.All(m.o.View) {
 		switch c := byMirror[f.Mirror]; {
 		case c == nil:
+		case deletenote.IsHidden(m.o.View, f.Topic):
+			orphans[f.Topic] = true
+			if f.Recreated || f.Error != "" {
+				c.Findings.Add("topic", f.Topic, verdict.HiddenCopyInTheWay(f))
+			}
 		case deletenote.Orphan(m.o.View, f.Topic) != nil:
 			orphans[f.Topic] = true
 			c.Replaced = c.Replaced || f.Recreated

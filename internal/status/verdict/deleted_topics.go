@@ -51,6 +51,27 @@ func DeletedOnSource(f *deletenote.Deletion, mirror string) problem.Problem {
 	return t
 }
 
+// HiddenCopyInTheWay returns the problem to report while the hidden copy of a deleted topic keeps a new topic from being mirrored, or can't
+// be removed.
+func HiddenCopyInTheWay(f *deletenote.Deletion) problem.Problem {
+	t := problem.Problem{
+		Kind:    KindTopicDeleted,
+		Title:   "deleted on the source",
+		Cause:   "its hidden copy still takes up the name",
+		Remedy:  "Lockstep archives the old records and frees the name by itself. If you don't need them, the command is quicker.",
+		Command: problem.Run("delete --topic", f.Topic),
+	}
+	if f.Recreated {
+		t.Blocks = true
+		t.Title = "deleted and created again on the source"
+		t.Cause = "the new topic is not mirrored until the old one's records are archived, so a failover would lose the new records"
+	}
+	if f.Error != "" {
+		t.Cause += "; " + f.Error
+	}
+	return t
+}
+
 // NameTaken returns the trouble for a source topic that is not mirrored, because a failed-over topic on the destination has the same name.
 func NameTaken(topic string) problem.Problem {
 	return problem.Problem{

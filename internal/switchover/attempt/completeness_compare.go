@@ -18,6 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/completeness"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // A planned switch compares all topics of the source with their copies twice (W39): before and after the ledger write that moves the
@@ -200,7 +201,8 @@ func (a *switchFailover) judgeCompleteness(ctx context.Context, c sourceReading)
 	}
 	e.Topics = append(e.Topics, a.s.classifyUnlisted(a.m, c.unlisted, c.all.Topics)...)
 	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(a.moving)), maps.Keys(a.sourceDeleted)) {
-		if !c.all.Topics.Has(name) && !slices.Contains(c.unlisted.names, name) {
+		gone := !c.all.Topics.Has(name) && !slices.Contains(c.unlisted.names, name)
+		if gone && a.staysVisible(name) {
 			e.Topics = append(e.Topics, completeness.Topic{Name: name, Gone: true})
 		}
 	}
@@ -208,6 +210,11 @@ func (a *switchFailover) judgeCompleteness(ctx context.Context, c sourceReading)
 	if len(grown) > 0 {
 		a.Writers = describeWriters(ctx, a.m.Source, grown, a.finalEnds.At, c.all.Asked)
 	}
+}
+
+// staysVisible reports whether clients will find the copy of a topic that the source has deleted.
+func (a *switchFailover) staysVisible(topic string) bool {
+	return a.s.View.HasTopic(topic) && !deletenote.IsHidden(a.s.View, topic) && !deletenote.Of(a.s.View, topic).CopyGone()
 }
 
 // topicEvidence describes a moving topic and its copy for completeness.Judge. It adds to grown the partitions that have grown after the

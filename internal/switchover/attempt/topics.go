@@ -72,6 +72,8 @@ func (a *switchFailover) changedOnSource(name string, c deletenote.Copy, t kadm.
 		return false // The copy has failed over, or belongs to another mirror.
 	case !a.m.Topic(name) || ledger.IsDrillTopic(name):
 		return false // The switch does not move this topic.
+	case !exists && deletenote.IsHidden(a.s.View, name):
+		return false // The mirror has already followed the topic's deletion.
 	}
 
 	// A different id shows that the topic is new, or was deleted and created again.
@@ -115,6 +117,9 @@ func (a *switchFailover) findMirroredBack(ctx context.Context, all *ask.Snapshot
 func (s *switchLeader) topicsDeletedOnSource(mirror string) (again map[string]bool) {
 	again = map[string]bool{}
 	for _, f := range deletenote.All(s.View) {
+		if !f.Recreated && deletenote.IsHidden(s.View, f.Topic) {
+			continue // Clients find this topic on neither cluster.
+		}
 		if deletenote.Orphan(s.View, f.Topic) != nil && deletenote.CopyOf(s.View, f.Topic).Mirror == mirror {
 			again[f.Topic] = f.Recreated
 		}

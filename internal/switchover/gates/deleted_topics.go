@@ -40,10 +40,17 @@ func (s *checker) createdAgain(deleted *deletenote.Deletion) bool {
 func (s *checker) checkDeletedTopics(f *findings) {
 	type kind struct{ again, follows, lost bool }
 	by := map[kind][]string{}
-	var unrecorded []string
+	var unrecorded, archiving []string
 	for topic, o := range s.orphans {
 		if !o.Recreated && s.createdAgain(o) {
 			unrecorded = append(unrecorded, topic)
+			continue
+		}
+		if deletenote.IsHidden(s.Ledger, topic) {
+			// Clients won't find a hidden copy. It matters only while it keeps a new topic from being mirrored.
+			if o.Recreated {
+				archiving = append(archiving, topic)
+			}
 			continue
 		}
 		after := s.Config.Topics.DeleteAfter.Std()
@@ -65,6 +72,10 @@ func (s *checker) checkDeletedTopics(f *findings) {
 		// The source has re-created these topics, but the ledger doesn't show that yet. Refuse for now, or the switch would notice it only
 		// while clients wait.
 		f.refuseForNow("the source has just created "+some("topic", unrecorded)+" again", "check again in a moment")
+	}
+	if len(archiving) > 0 {
+		f.refuseForNow("the source has created "+some("topic", archiving)+" again, and the old records are still being archived",
+			f.commands.Sprintf("wait, or give the old records up with %s", problem.Run("delete --topic", slices.Min(archiving))))
 	}
 	for _, k := range []kind{{lost: true}, {lost: true, again: true}, {}, {again: true}, {follows: true}, {follows: true, again: true}} {
 		topics := by[k]

@@ -337,7 +337,7 @@ func (s *Service) replacedInputs(mirror string, e *waves.Topology) (topics []str
 			// copy if the source has lost many topics at once (Disaster), because the records may exist nowhere else.
 			expires := m != nil && m.DeleteAfter > 0 && f.Cause != deletenote.Disaster
 			expiresSoon := expires && time.Until(f.At.Add(m.DeleteAfter)) < maxDeletionWait
-			aboutToGo := expiresSoon || f.Step == deletenote.Dropping
+			aboutToGo := expiresSoon || f.Step == deletenote.Dropping || deletenote.IsHidden(s.View, f.Topic)
 			topics = append(topics, f.Topic)
 			// The switch should wait for the old copy's deletion only if that deletion is near or under way, and has not failed.
 			transient = transient && f.Error == "" && aboutToGo

@@ -34,6 +34,7 @@ type Metrics struct {
 	mu       sync.Mutex
 	parts    map[*Partition]struct{}
 	absent   func() []MirrorPartition
+	hidden   func(topic string) bool
 	lastLags map[MirrorPartition]lastLag // each partition's lag when it stopped running
 	started  time.Time
 }
@@ -84,6 +85,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		}, []string{"mirror", "broker"}),
 		parts:    map[*Partition]struct{}{},
 		absent:   func() []MirrorPartition { return nil },
+		hidden:   func(string) bool { return false },
 		lastLags: map[MirrorPartition]lastLag{},
 		started:  time.Now(),
 		hasTopic: func(string) bool { return true },
@@ -106,6 +108,9 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 // SetAbsentLister sets the function that lists the partitions that should run but don't. The lag of these partitions is still reported, so
 // that alerts see it. SetAbsentLister is called before any engine runs.
 func (m *Metrics) SetAbsentLister(list func() []MirrorPartition) { m.absent = list }
+
+// SetHiddenTest sets the function that recognises the hidden copies of deleted topics. They have no lag and no failures to report.
+func (m *Metrics) SetHiddenTest(hidden func(topic string) bool) { m.hidden = hidden }
 
 // SetTopicLookup sets the function that reports whether the ledger has a topic. A topic's series end when the ledger lacks the topic and
 // none of its partitions runs. SetTopicLookup is called before any engine runs.
@@ -280,7 +285,7 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	c.m.mu.Unlock()
 	for _, p := range ps {
-		collectLag(ch, MirrorPartition{p.eng.Mirror, p.Key()}, p.Lag(), p.Status().Failed)
+		c.collectLag(ch, MirrorPartition{p.eng.Mirror, p.Key()}, p.Lag(), p.Status().Failed)
 		p.collectTxnBuffer(ch)
 	}
 	for _, k := range c.m.absent() {
@@ -290,12 +295,12 @@ func (c lagCollector) Collect(ch chan<- prometheus.Metric) {
 		if !ok {
 			was.since = c.m.started
 		}
-		collectLag(ch, k, Lag{Offsets: was.offsets, Bytes: was.bytes, Time: time.Since(was.since), Unknown: true}, false)
+		c.collectLag(ch, k, Lag{Offsets: was.offsets, Bytes: was.bytes, Time: time.Since(was.since), Unknown: true}, false)
 	}
 }
 
-func collectLag(ch chan<- prometheus.Metric, k MirrorPartition, l Lag, failed bool) {
-	if ledger.IsDrillTopic(k.Topic) {
+func (c lagCollector) collectLag(ch chan<- prometheus.Metric, k MirrorPartition, l Lag, failed bool) {
+	if ledger.IsDrillTopic(k.Topic) || c.m.hidden(k.Topic) {
 		return
 	}
 	gauge := func(d *prometheus.Desc, v float64) {

@@ -1,7 +1,6 @@
 package topics
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -66,9 +65,7 @@ func (s *Syncer) scanDeletions(ctx context.Context, r deletionScan) (drop []dele
 		case next == MarkForDeletion:
 			drop = append(drop, note)
 		case next == Keep:
-			s.log.Warn("the source has deleted a topic, and its copy is kept",
-				"topic", d.Topic, "created_again", note.Recreated, "cause", cmp.Or(note.Cause, "unknown"))
-			g.Go(func() error { return s.local.replaceNote(ctx, d.topicLedgerState, &note) })
+			g.Go(func() error { return s.keepCopy(ctx, d.topicLedgerState, note) })
 		case next == ClearNote:
 			g.Go(func() error { return s.local.replaceNote(ctx, d.topicLedgerState, nil) })
 		case next == MarkEnding && d.stage == Registered:
@@ -165,8 +162,9 @@ func (s *Syncer) suspectedDeletions(ctx context.Context, r deletionScan) map[str
 		switch Next(d.facts) {
 		case Keep:
 			// The source has deleted the topic, and the copy is kept. The ledger must say so. Report the topic only if that ledger entry
-			// (l.note) is missing or out of date.
-			if !l.note.AppliesTo(l.Copy) || l.note.Recreated != (d.facts.Source == Other) || l.note.Cause != d.cause {
+			// (l.note) is missing or out of date, or if the copy has yet to be hidden.
+			outdated := !l.note.AppliesTo(l.Copy) || l.note.Recreated != (d.facts.Source == Other) || l.note.Cause != d.cause
+			if outdated || s.mustHide(l, *l.note) {
 				out[name] = d
 			}
 		case MarkForDeletion, ClearNote, MarkEnding:
@@ -188,13 +186,16 @@ func (s *Syncer) isSourceOf(l topicLedgerState) bool {
 
 // deletionDue reports whether the copy of a topic that the source has deleted is to be deleted now. l is the topic's state in the ledger.
 func (s *Syncer) deletionDue(l topicLedgerState, cause deletenote.Cause, r deletionScan) bool {
-	switch {
-	case s.o.DeleteAfter <= 0:
-		return false // Without topics.delete_after, every copy is kept.
+	switch hidden := deletenote.HiddenCopy(s.local.View, l.Topic); {
 	case cause == deletenote.Disaster:
 		return false // The source has lost many topics at once, so this copy may be the last one (M27).
 	case !l.Stop.IsZero():
 		return false // An operator has requested a failover, which keeps the copy.
+	case hidden != nil:
+		// A switch leaves a hidden copy alone, so that its clients don't wait for the deletion.
+		return !r.fenced && time.Now().After(hidden.Until)
+	case s.o.DeleteAfter <= 0:
+		return false // Without topics.delete_after, every visible copy is kept.
 	case r.fenced && cause == deletenote.ByClient:
 		return true // The clients are about to move to this cluster, where they must not find a topic that they have deleted.
 	}
@@ -306,7 +307,7 @@ func (s *Syncer) dropCopies(ctx context.Context, now ledger.SyncedView, drop []d
 		// The search for deletions may have used an older state of the ledger. So check that the copy is still the same topic, still has
 		// its deletion note, and has not been failed over.
 		if f.AppliesTo(was.Copy) && was.note.AppliesTo(was.Copy) && was.Stop.IsZero() {
-			s.log.Warn("the source has deleted a topic, and topics.delete_after has passed: its copy is deleted", "topic", f.Topic)
+			s.log.Info("the source has deleted a topic, and the time to keep its copy has passed: the copy is deleted", "topic", f.Topic)
 			err = errors.Join(err, s.local.replaceNote(ctx, was, &f))
 		}
 	}
@@ -394,7 +395,7 @@ func (s *Syncer) DeletedOnSource(ctx context.Context, listed kadm.TopicDetail) b
 //
 // If a switch is making the clients' requests wait and topics.delete_after is set, SyncFailoverDeletions also deletes copies. These are the
 // copies of topics that a client has deleted, or whose delay has passed. A copy is kept if the source has lost many topics at once, or if
-// an operator has requested the topic's failover.
+// an operator has requested the topic's failover. With topics.undo_for, it waits for the hidden copies that must make way for new topics.
 //
 // The timeout limits the wait for the deletions. The result kept maps each copy that could not be deleted to the reason.
 func (s *Syncer) SyncFailoverDeletions(
@@ -408,7 +409,7 @@ func (s *Syncer) SyncFailoverDeletions(
 		return nil, err
 	}
 	r := deletionScan{found: found, listed: time.Now(), covers: match, fenced: o.AtFence()}
-	if r.fenced && s.o.DeleteAfter > 0 {
+	if r.fenced && max(s.o.DeleteAfter, s.o.UndoFor) > 0 {
 		s.AwaitClientNotes(ctx)
 	}
 	s.keepOriginals(ctx, r)
@@ -433,6 +434,8 @@ func (s *Syncer) SyncFailoverDeletions(
 		}
 		drop = slices.DeleteFunc(drop, func(f deletenote.Deletion) bool { return !deletenote.CopyOf(now.View(), f.Topic).Stop.IsZero() })
 	}
+
+	maps.Copy(kept, s.awaitArchives(ctx, r))
 
 	var mu sync.Mutex
 	var dropping sync.WaitGroup

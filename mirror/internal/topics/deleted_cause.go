@@ -10,11 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// When a topic is missing on the source, its records may exist only in the copy. So the copy is kept unless topics.delete_after is set. If
-// that setting is present, what happens depends on the cause:
-//   - If a client deleted the topic through a front, the copy is deleted after topics.delete_after, or earlier at a switch.
-//   - If the source lost many topics at once, the copy is kept until an operator decides.
-//   - If the cause is unknown, the copy is deleted after topics.delete_after.
+// When a topic is missing on the source, its records may exist only in the copy. So the copy is kept unless topics.undo_for or
+// topics.delete_after is set. With either setting, what happens depends on the cause:
+//   - If the source lost many topics at once, the copy stays visible, and is kept until an operator decides.
+//   - Otherwise the copy is deleted after the configured time. With topics.undo_for, it is hidden meanwhile.
+//   - With topics.delete_after, a switch deletes the copy earlier if a client deleted the topic through a front.
 //
 // The cause is stored in the ledger, because it can't be determined again later. The ledger entries which say that a client deleted a topic
 // expire. And once an operator has deleted some of the copies, the remaining ones may be too few to show that many topics were lost.

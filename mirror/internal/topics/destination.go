@@ -67,12 +67,14 @@ const (
 // NewLocal returns a Local without mirrors.
 func NewLocal(d Destination) *Local { return &Local{Destination: d, wake: make(jobs.WakeChan, 1)} }
 
-// Run keeps the ledger consistent with the destination's topics, and restores the configs of failed-over topics, until ctx ends.
+// Run keeps the ledger consistent with the destination's topics, restores the configs of failed-over topics, and archives deleted topics,
+// until ctx ends.
 func (lc *Local) Run(ctx context.Context) {
-	var restoring sync.WaitGroup
-	restoring.Go(func() { lc.restoreConfigs(ctx) })
+	var loops sync.WaitGroup
+	loops.Go(func() { lc.restoreConfigs(ctx) })
+	loops.Go(func() { lc.archiveLoop(ctx) })
 	lc.reconcileLoop(ctx)
-	restoring.Wait()
+	loops.Wait()
 }
 
 // UpdateMetadata passes newer metadata of the destination to Run. The metadata must cover all topics that are in the ledger.
@@ -122,6 +124,8 @@ func (lc *Local) topicsToReconcile(notes []*deletenote.Deletion, polled *Listing
 		switch {
 		case f.Step != deletenote.Orphaned:
 			out[f.Topic] = l // The copy is to be deleted, or it is already gone and its ledger entries are to be removed.
+		case deletenote.IsHidden(lc.View, f.Topic):
+			// The copy stays hidden even if it was deleted during a failover, so its note is not obsolete.
 		case l.stage == FailedOver && lc.Owned.Has(deletenote.LedgerPartition(f.Topic)):
 			// An operator has kept the copy by failing it over, so the deletion note is obsolete. This instance maintains the note, and so
 			// has to remove it.
@@ -213,6 +217,8 @@ func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState
 				err = lc.markEnding(ctx, l)
 			case next == Delete:
 				err = lc.deleteCopy(ctx, l)
+			case deletenote.IsHidden(lc.View, l.Topic):
+				// archiveLoop deletes the copy.
 			case next == NoChange && ownsNote && l.note != nil:
 				// The source has deleted the topic, but an operator has kept the copy by failing it over. So the ledger entry about the
 				// deletion is removed.

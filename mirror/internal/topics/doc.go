@@ -14,7 +14,7 @@
 //   - begin_at.go: copies that begin at the source's end or at a given time.
 //   - takeover.go: topics that exist on the destination before they are mirrored.
 //   - deleted.go, deleted_before_failback.go, recreated.go: topics that the source has deleted, or created again. deleted_cause.go finds
-//     out why, which decides whether the copy may be deleted.
+//     out why, which decides whether the copy may be deleted. deleted_hidden.go hides the copy, and deleted_archive.go frees its name.
 //   - configs.go, configs_retention_bytes.go: applying a mirrored topic's configs, which package topicrules computes.
 //     configs_retention_history.go remembers what had expired before a retention was raised.
 //   - destination.go, configs_restore.go: topics that are deleted or get more partitions on the destination, and the configs after a

@@ -13,6 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -31,6 +32,9 @@ func (s *Syncer) freezeRecreated(ctx context.Context, t *Topic, l topicLedgerSta
 		if err != nil {
 			return err
 		}
+	}
+	if sure && deletenote.IsHidden(s.local.View, l.Topic) {
+		return refuse(fault.Recreated, "topic %s was %w, and %w", l.Topic, errReplaced, errArchiving)
 	}
 	if sure {
 		return refuse(fault.Recreated, "topic %s was %w, and the new one is not mirrored. %s",

@@ -121,7 +121,12 @@ func (s *Syncer) Unmirrored() []Status {
 			why, problem.Run("failover --topic", e.Topic)).Words)
 	}
 	for _, f := range deletenote.All(s.local.View) {
-		if f.Mirror == s.o.Name && !f.Recreated && deletenote.Orphan(s.local.View, f.Topic) != nil {
+		if f.Mirror != s.o.Name || f.Recreated || deletenote.Orphan(s.local.View, f.Topic) == nil {
+			continue
+		}
+		if h := deletenote.HiddenCopy(s.local.View, f.Topic); h != nil {
+			add(f.Topic, StateSourceDeleted, hiddenCopyText(f.Topic, h))
+		} else {
 			add(f.Topic, StateSourceDeleted, "the source has deleted it: "+DeletedTopicAdvice(f.Topic))
 		}
 	}

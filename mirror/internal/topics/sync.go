@@ -422,7 +422,7 @@ func (s *Syncer) reportError(name string, old, now *Topic) {
 		// fault.Loop means that the topic is already mirrored in the opposite direction. With two sites, that is normal and can apply to
 		// every topic, so it is logged only at debug level.
 		s.log.Debug("topic is not mirrored in this direction", "topic", name, "why", now.Err)
-	case IsExpectedRefusal(now.Err):
+	case IsExpectedRefusal(now.Err), errors.Is(now.Err, errArchiving):
 		s.log.Info("topic is not mirrored", "topic", name, "why", now.Err)
 	case now.Err != nil:
 		s.log.Error("topic can't be mirrored", "topic", name, "reason", reason, "err", now.Err)

@@ -23,7 +23,7 @@ import (
 )
 
 // Options holds the settings with which a [Syncer] creates and updates one mirror's topics on the destination. All fields except
-// DeleteAfter, Begin and IsSiblingWave are required.
+// DeleteAfter, UndoFor, Begin and IsSiblingWave are required.
 type Options struct {
 	Name        string
 	Client      *kgo.Client // the client for the source
@@ -33,6 +33,7 @@ type Options struct {
 	Refresh     time.Duration // the time between two syncs
 	RetryMin    time.Duration // the first pause after a sync that has failed
 	DeleteAfter time.Duration // how long the copy of a deleted topic is kept; 0 means for ever
+	UndoFor     time.Duration // how long the copy of a deleted topic is hidden before it is deleted; 0 means that it stays visible
 	Begin       *BeginAt      // nil means that copies begin at the source's log start
 	// IsSiblingWave reports whether the given name is another wave of this mirror. The ledger stores each wave under a mirror name of its
 	// own. A topic may move from one wave to another, but not to an unrelated mirror.

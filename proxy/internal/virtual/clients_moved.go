@@ -22,6 +22,9 @@ var _ movesView = (*ledger.View)(nil)
 
 // needsEdit reports whether a request with this API key and version must go through EditRequest.
 func (h *Handlers) needsEdit(hdr protocol.RequestHeader) bool {
+	if h.mayShowHidden(hdr.Key) {
+		return true
+	}
 	return h.moves != nil && (protocol.HasTopicIDs(hdr.Key, hdr.Version) || moved.NeedsEdit(h.moves, hdr.Key, hdr.Version))
 }
 
@@ -40,7 +43,7 @@ func (h *Handlers) EditRequest(hdr protocol.RequestHeader, fromHandler bool, bod
 	case fromHandler && hdr.Key == protocol.KeyMetadata:
 		return edit // No client sees the response.
 	}
-	return moved.TopicIDs(topicIDs{h}, hdr.Key, hdr.Version, body...).Then(edit)
+	return moved.TopicIDs(topicIDs{h}, hdr.Key, hdr.Version, body...).Then(h.withoutHidden(hdr, body...)).Then(edit)
 }
 
 // topicByAlias finds a mirror topic by an id that clients may use but that this cluster's brokers don't know.

@@ -144,6 +144,10 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 		return h.handleDeleteRecords
 	case protocol.KeyOffsetForLeaderEpoch:
 		return h.handleOffsetForLeaderEpoch
+	case int16(kmsg.CreateTopics):
+		if h.anyHidden() {
+			return h.handleCreateTopics
+		}
 	case protocol.KeyDeleteTopics:
 		return h.handleDeleteTopics
 	case protocol.KeyCreatePartitions:
@@ -236,8 +240,9 @@ func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 //   - This instance's copy of the ledger is stale, and might miss a truncation (H10).
 //   - The entry is missing or not usable.
 //   - The id or the name belongs to another topic than the entry describes.
+//   - The topic is hidden, because the source has deleted it.
 func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
-	if !h.view.Fresh() {
+	if !h.view.Fresh() || h.isHidden(k.Topic) {
 		return nil
 	}
 	p := h.view.Partition(k.Topic, k.Partition)

@@ -35,6 +35,9 @@ func (h *Handlers) requireFailedOver(topic, what string) (code int16, message st
 	if !h.view.Fresh() {
 		return kerr.RequestTimedOut.Code, fmt.Sprintf("topic %s belongs to a mirror whose state is not known right now", topic)
 	}
+	if h.isHidden(topic) {
+		return kerr.UnknownTopicOrPartition.Code, fmt.Sprintf("topic %s has been deleted", topic)
+	}
 	for _, p := range h.partitionsOf(topic) {
 		switch {
 		case p.Err != nil || p.Record == nil:

@@ -40,7 +40,7 @@ type twoSites struct {
 	optsOf                    [2][]kfake.Opt // for one cluster
 	clientOpts                func(site string) kgo.Opt
 	listenerKeys, clusterKeys string
-	mirrorKeys                string // the same for the mirror
+	mirrorKeys, topicKeys     string // the same for the mirror, and for its topics
 }
 
 func otherSite(site string) string {
@@ -90,7 +90,7 @@ func (s *twoSites) startAs(shape world.Shape, site string, changes ...func(*worl
 	s.plan.Shape = shape
 	s.plan.ListenerKeys = s.listenerKeys
 	s.plan.ClusterKeys = s.clusterKeys
-	s.plan.Mirrors = []world.Mirror{{Name: "dc1", Keys: `topics: {include: [".*"]}` + s.mirrorKeys}}
+	s.plan.Mirrors = []world.Mirror{{Name: "dc1", Keys: `topics: {include: [".*"]` + s.topicKeys + "}" + s.mirrorKeys}}
 	f := s.node(site).File()
 	for _, change := range changes {
 		change(&f)

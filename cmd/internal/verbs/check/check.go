@@ -236,6 +236,7 @@ func (k *checker) checkMirror(ctx context.Context, m *config.Mirror, dst *checke
 		k.add(Fail, m.Name, "topics", "%v", err)
 		return nil
 	}
+	k.checkDeletions(m)
 	if dst != nil {
 		k.checkDeselected(ctx, m, filter, dst)
 	}

@@ -43,6 +43,7 @@ func runBothDirections(ctx context.Context, c *config.Config) []*result {
 	k.checkSettings()
 	k.checkListenerCertificates(Fail)
 	k.checkLogins(ctx, c, found)
+	k.checkDeletions(m)
 	switch filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude); {
 	case err != nil:
 		k.add(Fail, m.Name, "topics", "%v", err)

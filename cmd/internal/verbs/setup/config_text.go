@@ -35,6 +35,7 @@ func (p *draft) configText(c *config.Config) (string, error) {
 		"mirrors[0].topics.include":    "Regular expressions for whole names.",
 		"mirrors[0].topics.exclude":    "Kafka, its vendors and Lockstep have their own topics on each cluster.",
 		"mirrors[0].topics.on_exclude": "A topic that you exclude later stays read-only.",
+		"mirrors[0].topics.undo_for":   "A deleted topic is gone on both clusters, but you can recover its records for this long.",
 		"mirrors[0].acls":              "Clients need their rights on both clusters, so the ACLs are copied.",
 		"mirrors[0].zero_loss":         "Clients of these topics wait for both clusters (docs/how-to/zero-loss.md).",
 		"mirrors[0].same_offsets":      "So that clients can leave Lockstep in the end. It delays the first copy; `lockstep check` says how long.",

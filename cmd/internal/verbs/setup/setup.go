@@ -244,6 +244,9 @@ func (p *draft) render() (*config.Config, string, error) {
 	// A migration ends with a detach, after which clients use the destination's brokers directly. same_offsets lets them go on with the
 	// source's offsets there. Enable the setting now, because it can't be enabled after the copy has begun.
 	m.SameOffsets.Enabled = !p.Standby
+	if p.Standby {
+		m.Topics.UndoFor = config.Duration(7 * 24 * time.Hour)
+	}
 	if p.src.hasAuthorizer && p.dst.hasAuthorizer && !p.noACLs { // a switch is refused while the clients' ACLs are missing on the destination
 		m.ACLs.Enabled = true
 		m.ACLs.WritesAtOnce = true
