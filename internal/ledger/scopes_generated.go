@@ -5,7 +5,7 @@ package ledger
 // Scope returns the scope with which the note's subject is declared.
 func (n *Note) Scope() Scope {
 	switch n.Subject {
-	case "begin", "begin-there", "detached", "groups-sync", "late-gained", "recopy", "retention", "source-configs", "topic-id", "wave-unwritten":
+	case "begin", "begin-there", "detached", "groups-sync", "hidden", "late-gained", "recopy", "retention", "source-configs", "topic-id", "wave-unwritten":
 		return PerTopic
 	case "fill", "groups", "groups-copies", "late", "late-appended", "producers", "producers-saved", "rewrite-first", "rewritten", "source-loss-records", "trim":
 		return PerPartition
@@ -19,7 +19,7 @@ func (n *Note) Scope() Scope {
 		return PerMirror
 	case "clients", "needs", "status-details", "status-refused", "status-report", "uses", "zero-loss-bound", "zero-loss-overdue":
 		return PerInstance
-	case "client-deleted", "drill", "drill-end", "group-timeouts", "seats-doubt", "seats-vacant", "stop-order", "stop-progress", "stop-topics":
+	case "archive", "client-deleted", "drill", "drill-end", "group-timeouts", "seats-doubt", "seats-vacant", "stop-order", "stop-progress", "stop-topics":
 		return PerTask
 	case "status-events", "try-logins":
 		return PerCluster

@@ -133,9 +133,13 @@ func (f Deletion) Put(ctx context.Context, w *ledger.Writer) error {
 	return w.PutNotes(ctx, note.New(ledger.PartitionKey(f.Topic, 0), f))
 }
 
-// Clear removes a topic's deletion note.
-func Clear(ctx context.Context, w *ledger.Writer, topic string) error {
-	return w.PutNotes(ctx, note.Tombstone(ledger.PartitionKey(topic, 0)))
+// Clear removes a topic's deletion note, and the note that has hidden its copy.
+func Clear(ctx context.Context, v *ledger.View, w *ledger.Writer, topic string) error {
+	notes := []*ledger.Note{note.Tombstone(ledger.PartitionKey(topic, 0))}
+	if hiddenNote.Find(v, topic) != nil {
+		notes = append(notes, hiddenNote.Tombstone(topic))
+	}
+	return w.PutNotes(ctx, notes...)
 }
 
 // CopyGone reports whether the topic's copy has been deleted. f may be nil.

@@ -8,17 +8,29 @@ import (
 )
 
 // hiddenNote holds how long the copy of a deleted topic is hidden from clients before it is deleted too.
-var hiddenNote = ledger.Declare[Hidden]("hidden", ledger.PerTopic, "e5afb71")
+var hiddenNote = ledger.Declare[Hidden]("hidden", ledger.PerTopic, "ab73bdfd")
 
 // Hidden is the ledger note with which topics.undo_for hides the copy of a topic that the source has deleted. It has an effect only together
 // with the topic's [Deletion], so that it can never hide a later topic of the same name.
 type Hidden struct {
-	DeletedAt time.Time `json:"deleted_at"` // the At of the Deletion to which this note belongs
-	Until     time.Time `json:"until"`      // when the records are deleted for good
+	// LocalID and SourceID are those of the Deletion. Its time can't identify it, because two instances may notice a deletion at once.
+	LocalID   ledger.ID `json:"here"`
+	SourceID  ledger.ID `json:"source"`
+	DeletedAt time.Time `json:"deleted_at"`
+	Until     time.Time `json:"until"` // when the records are deleted for good
 	// Restored is true if an operator has brought the copy back. The note then only keeps Lockstep from hiding the copy again.
 	Restored bool `json:"restored,omitempty"`
 	// FailedOver is true if an operator has failed the topics around this one over. So clients use this cluster, and may need the name.
 	FailedOver bool `json:"failed_over,omitempty"`
+}
+
+// Hide returns the note that hides the copy that f describes, until the given time.
+func (f Deletion) Hide(until time.Time) Hidden {
+	return Hidden{LocalID: f.LocalID, SourceID: f.SourceID, DeletedAt: f.At, Until: until.UTC()}
+}
+
+func (h *Hidden) belongsTo(f *Deletion) bool {
+	return h.LocalID == f.LocalID && h.SourceID == f.SourceID && h.Until.After(f.At)
 }
 
 // Note returns h as a ledger note about the topic.
@@ -30,7 +42,7 @@ func (f Deletion) WasHidden(v ledger.Notes) bool {
 	if err != nil {
 		return true // An unreadable note must not be replaced.
 	}
-	return h != nil && h.DeletedAt.Equal(f.At)
+	return h != nil && h.belongsTo(&f)
 }
 
 // HiddenCopy returns the note that hides a topic's copy, or nil if the topic is not hidden. The caller must not change the note. For a topic
@@ -43,7 +55,7 @@ func HiddenCopy(v ledger.Notes, topic string) *Hidden {
 	}
 	f, _ := note.Shared(v, ledger.PartitionKey(topic, 0))
 	switch {
-	case f == nil || !f.At.Equal(h.DeletedAt):
+	case f == nil || !h.belongsTo(f):
 		return nil // The note is about an earlier deletion.
 	case f.CopyGone():
 		return nil

@@ -134,7 +134,7 @@ func (lc *Local) dropArchived(ctx context.Context, was topicLedgerState) error {
 		return err
 	}
 	l := ledgerStateOf(now.View(), was.Topic)
-	if !lc.mustArchive(was.Topic) || !l.note.AppliesTo(l.Copy) || !l.note.At.Equal(was.note.At) {
+	if !lc.mustArchive(was.Topic) || !l.note.AppliesTo(l.Copy) || !was.note.AppliesTo(l.Copy) {
 		return errCopyChanged
 	}
 	f := *l.note

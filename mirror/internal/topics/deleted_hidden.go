@@ -33,7 +33,7 @@ func (s *Syncer) keepCopy(ctx context.Context, l topicLedgerState, f deletenote.
 	if s.mustHide(l, f) {
 		// This note has no effect without the deletion note. It is written first, so that no verdict reports the deletion as a problem.
 		// The time counts from now, because the copy may be much older than the key topics.undo_for.
-		h := deletenote.Hidden{DeletedAt: f.At, Until: time.Now().Add(s.o.UndoFor).UTC()}
+		h := f.Hide(time.Now().Add(s.o.UndoFor))
 		if err := s.local.Writer.PutNotes(ctx, h.Note(l.Topic)); err != nil {
 			return err
 		}

@@ -80,7 +80,7 @@ func (lc *Local) replaceNote(ctx context.Context, l topicLedgerState, next *dele
 	case (now == nil) != (l.note == nil), now != nil && *now != *l.note:
 		return nil
 	case next == nil:
-		return deletenote.Clear(ctx, lc.Writer, l.Topic)
+		return deletenote.Clear(ctx, lc.View, lc.Writer, l.Topic)
 	}
 	return next.Put(ctx, lc.Writer)
 }

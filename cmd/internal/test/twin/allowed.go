@@ -27,7 +27,7 @@ func Allowed() []string {
 		// package sim checks the other statements.
 		"A share group [gets some records again](groups.md#share-groups) after a switch, and its delivery counts begin anew. If you query the group's start offset and no record has that offset, you may get the next record's offset. You can't set the start offset beyond the log end offset. The group's reported lag may be wrong where the log contains [records that Lockstep hides](terms.md#records).",
 		// run.deleteReappeared deletes such a topic again.
-		"A topic that was deleted before a switch reappears after the switch, because its copy still exists. To prevent that, set [`topics.delete_after`](topics.md#deleted-topics) and send your deletions through Lockstep. The switch warns you if a topic will reappear. If you have created a new topic with the deleted topic's name, Lockstep refuses to switch.",
+		"Without [`topics.undo_for`](topics.md#deleted-topics), a topic that was deleted before a switch reappears after the switch, because its copy still exists. The switch warns you of that. If you have created a new topic with the deleted topic's name, Lockstep refuses to switch.",
 		// run.checkAfterSwitch runs the command that sets the offsets back.
 		"If somebody has committed higher offsets for a group on the destination than on the source, the group resumes at the higher offsets after a switch. For example, a group at 100 on the source and at 150 on the destination skips 50 records. The switch's output says how to set the offsets back.",
 		// run.refusesCompaction permits this refusal.
