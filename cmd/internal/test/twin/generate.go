@@ -37,6 +37,7 @@ func generateAny(seed uint64, n int) plot.History {
 	a.Set(sites, atSites)
 	a.Set(inWaves, waves)
 	a.Set(follow, a.IntN(2) > 0)
+	a.Set(undo, a.Has(follow) && seed%2 == 0)
 	// Waves exclude slow, because a client that has moved sees a new topic only after the next metadata refresh.
 	a.Set(slow, !waves && a.IntN(4) == 0)
 	return a.write(n)

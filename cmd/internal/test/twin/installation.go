@@ -118,7 +118,10 @@ func (at *installation) configOf(p *process, c Clusters, s plot.History) string 
 	}
 	topics := allTopics
 	pace := fmt.Sprintf("metadata_refresh: %v, groups: {interval: 1s}", metadataRefresh)
-	if s.Has(follow) {
+	switch {
+	case s.Has(undo):
+		topics += ", undo_for: 7d"
+	case s.Has(follow):
 		topics += ", delete_after: 1s"
 	}
 	if s.Has(slow) {
