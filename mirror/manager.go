@@ -304,7 +304,7 @@ func (m *Manager) newEngine(s *runningMirror, o MirrorOptions, memory *engine.Me
 		RefreshDest: m.destPoller.refresh, OnFenced: m.onFenced, EndTxns: m.endTxns,
 		Spools: newSpoolFinder(m.clients), AbortTxns: m.abortTxns,
 		Cleaner: topicCleaner{m}, SplitsTimes: func() bool { return ledger.AllSupportPrepared(m.opts.View.Instances(), time.Now()) },
-		Clusters: func() (string, string) { return m.clusterID(), "" },
+		Clusters: func() (string, string) { return m.clusterID(), "" }, HidesDeleted: o.UndoFor > 0,
 	}
 	if s != nil {
 		if o.Groups != nil {

@@ -112,6 +112,8 @@ type Options struct {
 	// SplitsTimes reports whether the mirror may merge batches that have LogAppendTime. That requires that every instance can restore each
 	// record's own timestamp when it serves a merged batch. SplitsTimes may be nil.
 	SplitsTimes func() bool
+	// HidesDeleted is true if topics.undo_for is set, so that the mirror follows the deletion of a topic by itself.
+	HidesDeleted bool
 	// SourceContext returns the context for a request to the source. The context is cancelled if an operator declares the source lost.
 	SourceContext func(context.Context) (_ context.Context, done func())
 	// SourceLedger returns a partition's state in the source cluster's ledger. The result must include everything that was written to that

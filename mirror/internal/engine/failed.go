@@ -75,8 +75,13 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 		prev = p.rec.Previous
 	}
 	p.mu.Unlock()
-	p.met.countFailure(f.Kind)
-	p.slog.Error("FAILED", "reason", f.Kind, "err", f.Cause, "retries", retries)
+	if topicGone := f.Kind == fault.Deleted || f.Kind == fault.Recreated; topicGone && p.eng.HidesDeleted {
+		// That is ordinary, and needs no operator. If it is not, the sync of the topics warns of it.
+		p.slog.Info("mirroring ends, because the topic was deleted", "reason", f.Kind)
+	} else {
+		p.met.countFailure(f.Kind)
+		p.slog.Error("FAILED", "reason", f.Kind, "err", f.Cause, "retries", retries)
+	}
 	err = p.putOnLatest(ctx, func(r *ledger.PartitionState) {
 		r.State = epoch.StateFailed
 		r.Previous = prev

@@ -28,6 +28,15 @@ func (s *Syncer) mustHide(l topicLedgerState, f deletenote.Deletion) bool {
 	return !f.WasHidden(s.local.View)
 }
 
+// hidesCopy reports whether the copy of a topic that the source has deleted is hidden, or is expected to be. Another instance may have yet
+// to store the deletion in the ledger.
+func (s *Syncer) hidesCopy(l topicLedgerState) bool {
+	if l.note.AppliesTo(l.Copy) {
+		return deletenote.IsHidden(s.local.View, l.Topic)
+	}
+	return s.o.UndoFor > 0 && l.Stop.IsZero()
+}
+
 // keepCopy stores in the ledger that the source has deleted a topic, and hides the topic's copy if it must.
 func (s *Syncer) keepCopy(ctx context.Context, l topicLedgerState, f deletenote.Deletion) error {
 	if s.mustHide(l, f) {

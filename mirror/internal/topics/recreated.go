@@ -13,7 +13,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -33,7 +32,7 @@ func (s *Syncer) freezeRecreated(ctx context.Context, t *Topic, l topicLedgerSta
 			return err
 		}
 	}
-	if sure && deletenote.IsHidden(s.local.View, l.Topic) {
+	if sure && s.hidesCopy(l) {
 		return refuse(fault.Recreated, "topic %s was %w, and %w", l.Topic, errReplaced, errArchiving)
 	}
 	if sure {

@@ -416,18 +416,19 @@ func (s *Syncer) reportError(name string, old, now *Topic) {
 		before = old.Err
 	}
 	reason := Reason(now.Err)
+	expected := IsExpectedRefusal(now.Err) || errors.Is(now.Err, errArchiving)
 	switch {
 	case now.Err != nil && before != nil && before.Error() == now.Err.Error():
 	case reason == fault.Loop:
 		// fault.Loop means that the topic is already mirrored in the opposite direction. With two sites, that is normal and can apply to
 		// every topic, so it is logged only at debug level.
 		s.log.Debug("topic is not mirrored in this direction", "topic", name, "why", now.Err)
-	case IsExpectedRefusal(now.Err), errors.Is(now.Err, errArchiving):
+	case expected:
 		s.log.Info("topic is not mirrored", "topic", name, "why", now.Err)
 	case now.Err != nil:
 		s.log.Error("topic can't be mirrored", "topic", name, "reason", reason, "err", now.Err)
 	case now.Err == nil && before != nil:
 		s.log.Info("topic can be mirrored", "topic", name)
 	}
-	s.host.Failed(name, reason, now.Err != nil && !IsExpectedRefusal(now.Err))
+	s.host.Failed(name, reason, now.Err != nil && !expected)
 }

@@ -70,6 +70,10 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 		a.LeaderEpoch = -1
 		a.Lag = -1
 	}
+	if d.h.isHidden(topic) {
+		refuse(0) // The group has no start offset in a deleted topic.
+		return
+	}
 	k := partkey.Of(topic, a.Partition)
 	physical := a.StartOffset
 	p := d.h.snapshot(k, [16]byte{})

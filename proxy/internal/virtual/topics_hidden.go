@@ -13,7 +13,7 @@ import (
 )
 
 // With topics.undo_for, the brokers still have the copy of a topic that the source has deleted. Clients must find that topic as absent as it
-// is on the source. This file removes it from the responses that describe topics. Reads and writes get a retriable error (see
+// is on the source. This file removes it from the responses that describe topics or their offsets. Reads and writes get a retriable error (see
 // [Handlers.snapshot]), after which clients request metadata. In all cases, an error from the broker takes precedence.
 
 func (h *Handlers) isHidden(topic string) bool { return deletenote.IsHidden(h.notes, topic) }
@@ -26,7 +26,7 @@ func (h *Handlers) anyHidden() bool {
 // mayShowHidden reports whether the broker's response to a request may describe a hidden topic.
 func (h *Handlers) mayShowHidden(key int16) bool {
 	switch kmsg.Key(key) {
-	case kmsg.Metadata, kmsg.DescribeTopicPartitions, kmsg.DescribeConfigs:
+	case kmsg.Metadata, kmsg.DescribeTopicPartitions, kmsg.DescribeConfigs, kmsg.OffsetFetch, kmsg.OffsetCommit:
 		return h.anyHidden()
 	}
 	return false
@@ -54,6 +54,10 @@ func (h *Handlers) withoutHidden(hdr protocol.RequestHeader, body ...[]byte) mov
 			h.hideInTopicPartitions(q, resp.(*kmsg.DescribeTopicPartitionsResponse))
 		case *kmsg.DescribeConfigsRequest:
 			h.hideInConfigs(resp.(*kmsg.DescribeConfigsResponse))
+		case *kmsg.OffsetFetchRequest:
+			h.hideInOffsets(q, resp.(*kmsg.OffsetFetchResponse))
+		case *kmsg.OffsetCommitRequest:
+			h.hideInCommit(resp.(*kmsg.OffsetCommitResponse))
 		}
 		return resp.AppendTo(nil), nil
 	}
@@ -109,6 +113,63 @@ func (h *Handlers) hideInConfigs(r *kmsg.DescribeConfigsResponse) {
 		if resource.ResourceType == kmsg.ConfigResourceTypeTopic && h.showsHidden(&resource.ResourceName, resource.ErrorCode) {
 			resource.ErrorCode = kerr.UnknownTopicOrPartition.Code
 			resource.Configs = nil
+		}
+	}
+}
+
+// isHiddenNameOrID is like isHidden, for a response that has either a topic's name or its id.
+func (h *Handlers) isHiddenNameOrID(name string, id [16]byte) bool {
+	name, _ = h.mirrorTopic(name, id)
+	return h.isHidden(name)
+}
+
+// hideInOffsets removes the committed offsets of hidden topics, as brokers do when they delete a topic.
+func (h *Handlers) hideInOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) {
+	// Up to version 7, a request is for a single group, whose topics are at the top level.
+	if q.Topics == nil {
+		r.Topics = slices.DeleteFunc(r.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return h.isHidden(t.Topic) })
+	}
+	for _, t := range r.Topics {
+		for i, p := range t.Partitions {
+			if p.ErrorCode == 0 && h.isHidden(t.Topic) {
+				t.Partitions[i] = kmsg.OffsetFetchResponseTopicPartition{Partition: p.Partition, Offset: -1, LeaderEpoch: -1, Metadata: new("")}
+			}
+		}
+	}
+	for i := range r.Groups {
+		g := &r.Groups[i]
+		wantsAll := slices.ContainsFunc(q.Groups, func(asked kmsg.OffsetFetchRequestGroup) bool {
+			return asked.Group == g.Group && asked.Topics == nil
+		})
+		h.hideInGroupOffsets(g, wantsAll)
+	}
+}
+
+func (h *Handlers) hideInGroupOffsets(g *kmsg.OffsetFetchResponseGroup, wantsAll bool) {
+	isHidden := func(t kmsg.OffsetFetchResponseGroupTopic) bool { return h.isHiddenNameOrID(t.Topic, t.TopicID) }
+	if wantsAll {
+		g.Topics = slices.DeleteFunc(g.Topics, isHidden)
+	}
+	for _, t := range g.Topics {
+		for i, p := range t.Partitions {
+			if p.ErrorCode == 0 && isHidden(t) {
+				t.Partitions[i] = kmsg.OffsetFetchResponseGroupTopicPartition{Partition: p.Partition, Offset: -1, LeaderEpoch: -1, Metadata: new("")}
+			}
+		}
+	}
+}
+
+// hideInCommit reports the commits for hidden topics as refused. The broker has stored them, but they are deleted with the copy.
+func (h *Handlers) hideInCommit(r *kmsg.OffsetCommitResponse) {
+	for _, t := range r.Topics {
+		unknown := kerr.UnknownTopicOrPartition.Code
+		if t.Topic == "" {
+			unknown = kerr.UnknownTopicID.Code
+		}
+		for i, p := range t.Partitions {
+			if p.ErrorCode == 0 && h.isHiddenNameOrID(t.Topic, t.TopicID) {
+				t.Partitions[i].ErrorCode = unknown
+			}
 		}
 	}
 }

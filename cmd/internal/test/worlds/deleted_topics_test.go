@@ -33,6 +33,10 @@ func prepareUndo(l life) {
 	l.fill(0, 1, "a", "b", "c", "d")
 	require.NoError(l, l.clusters[primary].CreateTopic("gone", 1, nil))
 	l.put(l.brokers[primary], "gone", "old 0", "old 1", "old 2")
+	var offsets kadm.Offsets
+	offsets.AddOffset("gone", 0, 2, -1)
+	offsets.AddOffset("a", 0, 1, -1)
+	require.NoError(l, l.atBrokers(primary).CommitAllOffsets(l.Context(), "readers", offsets))
 }
 
 func runUndo(t *testing.T, f func(life)) { runLife(t, prepareUndo, f) }
@@ -116,6 +120,10 @@ func (l life) requireAbsent(site, topic string) {
 	configs, err := admin.DescribeTopicConfigs(l.Context(), topic)
 	require.NoError(l, err)
 	require.ErrorIs(l, configs[0].Err, kerr.UnknownTopicOrPartition)
+	offsets, err := admin.FetchOffsets(l.Context(), "readers")
+	require.NoError(l, err)
+	require.NotContains(l, offsets, topic)
+	require.Contains(l, offsets, "a")
 	deleted, err := admin.DeleteTopics(l.Context(), topic)
 	require.NoError(l, err)
 	require.ErrorIs(l, deleted.Error(), kerr.UnknownTopicOrPartition)
@@ -237,6 +245,7 @@ func TestATopicThatIsCreatedAgainIsMirroredAndItsOldRecordsComeBackOnRequest(t *
 		time.Sleep(30 * time.Second)
 		l.staysReady(5 * time.Second)
 		require.Equal(l, append(oldRecords(), "0: second"), l.exported(primary, "gone"))
+		require.NotRegexp(l, "level=(WARN|ERROR).*gone", l.node(standby).ReadLog())
 
 		file := filepath.Join(l.dir, "deleted.jsonl")
 		l.run(primary, "diverged export --deleted --topic gone --output "+file)
