@@ -65,6 +65,7 @@ type Front struct {
 	// Holdup need not search for throttled clients. The field is set only on a mirror's front, and covers the clients of the mirror's waves
 	// too.
 	throttledUntil atomic.Int64
+	mayServe       atomic.Pointer[func() bool] // set by ServeWhile, and only on a mirror's front
 
 	settleLock  ctxsync.Lock
 	settleRound int64 // counts the calls of Settle; guarded by settleLock

@@ -284,6 +284,9 @@ func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 		// A Kafka Connect worker's SyncGroup waits for the other workers. If the worker formed the group alone, it would start all tasks a
 		// second time (W19).
 		return true
+	case s.awaitsRenewal(b):
+		// The other instances may have forgotten this one, and switched the clients without it (W48).
+		return true
 	}
 	return false
 }

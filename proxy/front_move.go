@@ -26,6 +26,7 @@ type frontState struct {
 	// (unblockHeartbeat).
 	heartbeatTimer bool
 	heartbeatSince time.Time       // since when a ConsumerGroupHeartbeat has been the waiting request, or zero
+	pollsPromise   bool            // a timer will check whether the waiting request may pass (awaitsRenewal)
 	client         *clients.Client // nil until the client's first request
 	txnPause       txnPauseState
 	settle         settleState

@@ -426,6 +426,10 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 	defer s.leave()
 	s.lastActive = time.Now()
 	if c == s.upstream {
+		if s.responseIsTooLate() {
+			s.closeMoved()
+			return
+		}
 		s.reportProgress()
 		if s.respMemory.request != nil {
 			// A response waits for memory, so reading is paused. But the TLS layer had already read these bytes, so they are kept for

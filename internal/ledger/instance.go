@@ -38,7 +38,9 @@ type Instance struct {
 	// the clients. It is stored by appending preparedSuffix to Version.
 	supportsPrepared bool
 	supportsSeats    bool // whether the instance translates group members to their seats
-	release          string
+	// promises is set if the instance keeps a [Promise]. It is stored by appending promisesSuffix to Version.
+	promises bool
+	release  string
 }
 
 // unreadableInstance returns a placeholder for an instance whose ledger entry can't be decoded, for example because a newer release wrote
@@ -110,6 +112,7 @@ func decodeInstance(k Key, value []byte) (*Instance, error) {
 	}
 	j.Version, j.supportsMoves = strings.CutSuffix(j.Version, movesSuffix)
 	j.Version, j.supportsPrepared = strings.CutSuffix(j.Version, preparedSuffix)
+	j.Version, j.promises = strings.CutSuffix(j.Version, promisesSuffix)
 	j.release = version.Release(j.Version)
 	j.supportsSeats = strings.Contains(j.Mirrors[siteEntry]["seats"], "consumer")
 	return &j.Instance, nil
@@ -118,6 +121,9 @@ func decodeInstance(k Key, value []byte) (*Instance, error) {
 // Encode returns the entry as JSON, in the oldest format version that can represent it.
 func (i *Instance) Encode() ([]byte, error) {
 	j := instanceJSON{Instance: *i}
+	if i.promises {
+		j.Version += promisesSuffix
+	}
 	if i.supportsPrepared {
 		j.Version += preparedSuffix
 	}
@@ -150,6 +156,12 @@ const preparedSuffix = "+prepared"
 func AllSupportPrepared(instances []*Instance, now time.Time) bool {
 	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsPrepared && i.mayServe(now) })
 }
+
+// promisesSuffix is appended to an instance's stored version if the instance keeps a [Promise]. It stands before preparedSuffix.
+const promisesSuffix = "+ends"
+
+// EndsByItself reports whether the other instances will forget this one if it stays silent.
+func (i *Instance) EndsByItself() bool { return i.promises }
 
 // AllSupportSeats reports whether every instance that may still be serving clients runs a release that lets consumers take over their
 // seats.

@@ -46,9 +46,11 @@ type RegistrarOptions struct {
 	Writer               *Writer
 	// Drain returns when every client write that was forwarded before the call has got its response or has lost its connection. Drain may
 	// be nil if the instance forwards no writes.
-	Drain  func(context.Context) error
-	Lease  time.Duration // defaults to the View's lease
-	Logger *slog.Logger
+	Drain func(context.Context) error
+	// Promise lets the other instances forget this one when it has been silent for long. If it is nil, only an operator can do that.
+	Promise *Promise
+	Lease   time.Duration // defaults to the View's lease
+	Logger  *slog.Logger
 }
 
 // Registrar keeps this instance registered in the ledger. It regularly rewrites the instance's entry, to renew the lease and to report how
@@ -58,6 +60,7 @@ type Registrar struct {
 	self           Instance
 	mirrors        atomic.Pointer[map[string]map[string]string]
 	keepRegistered atomic.Bool
+	terms          termKeeper
 }
 
 // KeepRegistered makes Run leave the instance's entries in the ledger when Run returns, so that switches go on waiting for the instance.
@@ -83,7 +86,9 @@ func NewRegistrar(o RegistrarOptions) *Registrar {
 			Started:          time.Now().UTC(),
 			supportsMoves:    true,
 			supportsPrepared: true,
+			promises:         o.Promise != nil,
 		},
+		terms: termKeeper{id: o.ID, view: o.View, promise: o.Promise},
 	}
 }
 
@@ -91,7 +96,8 @@ func NewRegistrar(o RegistrarOptions) *Registrar {
 // rewriting it. Each rewrite reports how far the instance has read the ledger. Run rewrites early after reading an entry that all instances
 // must acknowledge, such as a truncation.
 //
-// When ctx ends, Run deregisters the instance, and [View.Fresh] becomes false.
+// When ctx ends, Run deregisters the instance, and [View.Fresh] becomes false. It does the same, and returns [ErrForgotten], if the
+// other instances may have forgotten this one.
 func (r *Registrar) Run(ctx context.Context) error {
 	if err := r.o.View.WaitReady(ctx); err != nil {
 		return nil
@@ -106,13 +112,25 @@ func (r *Registrar) Run(ctx context.Context) error {
 			wait = min(every, time.Second)
 			least = 200 * time.Millisecond
 		}
-		if backoff.Sleep(ctx, least) {
-			pause, cancel := context.WithTimeout(ctx, wait)
-			r.o.View.Until(pause, r.ackNeeded)
-			cancel()
+		if !backoff.Sleep(ctx, least) {
+			break
+		}
+		if err := r.pause(ctx, wait); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// pause waits until the next renewal is due, but no longer than limit. Meanwhile, it reads the earlier renewals back.
+func (r *Registrar) pause(ctx context.Context, limit time.Duration) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	r.o.View.Until(ctx, func() bool {
+		err = r.terms.readBack(r.o.Lease)
+		return err != nil || r.ackNeeded() || r.terms.entryRemoved()
+	})
+	return err
 }
 
 // minRenewInterval is the shortest time between two writes of the instance's ledger entry.
@@ -160,17 +178,31 @@ func (r *Registrar) renew(ctx context.Context) error {
 	} else {
 		next.Applied = applied
 	}
-	until := time.Now().Add(r.o.Lease)
+	began := time.Now()
+	until := began.Add(r.o.Lease)
 	next.Lease = until.UTC()
 	next.ServesUntil = until.UTC()
 	wctx, cancel := context.WithTimeout(ctx, r.o.Lease/2)
 	defer cancel()
-	if err := r.o.Writer.PutInstance(wctx, &next); err != nil {
+	if err := r.put(wctx, &next, began); err != nil {
 		return fmt.Errorf("instance %s: %w", r.o.ID, err)
 	}
 	r.self = next
 	// until has a monotonic clock reading, so setting the system clock can't extend the lease.
 	v.ServeUntil(until)
+	return nil
+}
+
+// put writes the instance's entry. If the instance keeps a [Promise], put also writes its term where that is needed.
+func (r *Registrar) put(ctx context.Context, i *Instance, began time.Time) error {
+	if r.o.Promise == nil {
+		return r.o.Writer.PutInstance(ctx, i)
+	}
+	notes := r.terms.prepare(began)
+	if err := r.o.Writer.putInstanceAfter(ctx, notes, i); err != nil {
+		return err
+	}
+	r.terms.written(began, notes)
 	return nil
 }
 

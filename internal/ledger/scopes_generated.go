@@ -43,6 +43,8 @@ func (n *Note) Scope() Scope {
 		return PerMirror
 	case n.matches("touched.*"):
 		return PerInstance
+	case n.matches("term.*"):
+		return PerInstance
 	case n.matches("switch.*"):
 		return PerMirror
 	case n.matches("switch-complete.*"):

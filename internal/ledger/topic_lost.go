@@ -174,7 +174,8 @@ func (v *View) Entries() ([]Entry, error) {
 	return out, nil
 }
 
-// shouldExport reports whether a note belongs in an export of the ledger. Instances' confirmations of a switch's state are left out.
+// shouldExport reports whether a note belongs in an export of the ledger. Instances' terms and their confirmations of a switch's state are
+// left out.
 //
 // Of the proposals for a switch's state, only the one that is in effect is exported. Among competing proposals the first in the ledger
 // counts, and an export doesn't keep that order.
@@ -183,7 +184,7 @@ func (s *switchCache) shouldExport(k noteKey, n *Note) bool {
 		st, err := switchNote.Read(n)
 		return err == nil && st.Token == s.state(k.id).Token
 	}
-	return !n.matches(switchAckNote.name)
+	return !n.matches(switchAckNote.name) && !n.matches(termNote.name)
 }
 
 // OfSwitch reports whether a note holds the state of a switch. Its ID is then the mirror's name.

@@ -29,6 +29,17 @@ const (
 	TopicReservationTTL = 2 * time.Minute
 )
 
+// These durations give an instance an end, so that no operator has to forget it (W48).
+const (
+	// ServeUnheard is how long an instance goes on serving clients after it has last renewed its entry in any ledger. It costs little
+	// availability, because a front that can read neither ledger shuts after RecentUseLimit anyway. Instances rely on this value in each
+	// other, so a later release must not raise it.
+	ServeUnheard = time.Minute
+	// ForgetAfter is how long an instance must have renewed its entry in no ledger before the others forget it. A later release must not
+	// lower it.
+	ForgetAfter = ServeUnheard + LateWrite
+)
+
 // FailoverWait is how long a front lets a write wait for the failover of the write's partition. After this time, the front rejects the
 // write, so that the producer retries.
 const FailoverWait = 3 * time.Second

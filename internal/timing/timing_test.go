@@ -25,6 +25,8 @@ func TestEachDurationLeavesRoomForThoseThatItRestsOn(t *testing.T) {
 		"a lift counts as possible before the other site can go on by itself": {LedgerSilentAfter, AutoLiftAfter},
 		"go_on comes before any write is refused":                             {AutoLiftAfter, RefuseWritesLag},
 		"writes are refused before a client sends them again":                 {RefuseWritesLag, clientsResend},
+		"an instance serves on through several failed renewals":               {4 * Lease, ServeUnheard},
+		"an instance is forgotten only well after it has stopped serving":     {ServeUnheard + Lease, ForgetAfter},
 		"a held answer comes before its client has given it up":               {HoldGrace, clientsResend},
 	} {
 		require.Less(t, pair[0], pair[1], why)

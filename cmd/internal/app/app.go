@@ -22,6 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/control/admin"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/logins/usercheck"
 	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/internal/status/page"
@@ -58,6 +59,7 @@ type app struct {
 	// parts has one element for each cluster that this instance mirrors into. If there are two such clusters, the proxy is configured with
 	// the second as its destination.
 	parts       []*clusterPart
+	promise     *ledger.Promise // nil if only an operator may forget this instance
 	fronts      *front.Service
 	attempts    *attempt.Service
 	proxy       *proxy.Proxy
@@ -142,6 +144,7 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	if err != nil {
 		return nil, err
 	}
+	a.promise = a.newPromise(c)
 	err = a.newLoginChecker(c)
 	if err != nil {
 		return nil, err
@@ -208,7 +211,7 @@ func proxyLimits(l *config.Limits) proxy.Limits {
 
 // warnMissingID logs a warning if a mirror supports unclean leader elections and instance.id is not set. With that support, failbacks and
 // recoveries wait for an acknowledgement from every registered instance. Without instance.id, a killed process restarts under a new id, so
-// the old id's acknowledgement never comes.
+// the old id's acknowledgement never comes. That matters only for an instance that the others can't forget by themselves.
 func warnMissingID(log *slog.Logger, c *config.Config, unclean func(mirror string) bool) {
 	if c.Instance.ID != "" {
 		return

@@ -98,7 +98,7 @@ func (h *clusterPart) assemble(c *config.Config) error {
 	h.mirrors = newMirrorSlot(first)
 	h.registrar = ledger.NewRegistrar(ledger.RegistrarOptions{
 		ID: h.id, Version: version.String(), Address: c.Admin.Address, Mirrors: fingerprints(c),
-		View: h.view, Writer: h.writer, Drain: h.drainFunc(c), Logger: h.log,
+		View: h.view, Writer: h.writer, Drain: h.drainFunc(c), Promise: h.promise, Logger: h.log,
 	})
 	h.control = newControl(c, h)
 	h.newMonitor(c)

@@ -20,7 +20,7 @@ import (
 )
 
 // process holds the state that lasts as long as the Lockstep process, such as the instance id, the logger and the listening sockets. This
-// state survives when the other components are rebuilt because the destination cluster was replaced.
+// state survives when the other components are rebuilt, for example because the destination cluster was replaced.
 type process struct {
 	id          string
 	net         network.Net
@@ -70,10 +70,9 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 		p.log.Info("starting", "instance", p.id, "version", version.String(), "mirrors", len(c.Mirrors))
 		c, err = a.run(ctx, c)
 		a.close()
-		// Two errors are not failures. A replacedError means that the destination is now a different cluster or has a new ledger, so the
-		// instance's components must be rebuilt. A handoverError means that a new Lockstep process takes over the listening sockets, as in
-		// an upgrade.
-		replaced, again := errors.AsType[*replacedError](err)
+		// Some errors are not failures. They ask for the instance's components to be rebuilt. Or they are a handoverError, which means that
+		// a new Lockstep process takes over the listening sockets, as in an upgrade.
+		again := startsOver(err)
 		_, handedOver := errors.AsType[*handoverError](err)
 		if !handedOver && again {
 			// A new process may already have the sockets, and be waiting for this process to end. It would keep waiting if this process
@@ -89,7 +88,11 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 			}
 		case again && ctx.Err() == nil:
 			c = p.reread(c)
-			p.replaced = replaced
+			if replaced, ok := errors.AsType[*replacedError](err); ok {
+				p.replaced = replaced
+			} else {
+				p.log.Warn("starting over", "why", err)
+			}
 			continue
 		case err != nil && !again:
 			p.log.Error("ended", "err", err)
@@ -100,8 +103,15 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 	}
 }
 
+// startsOver reports whether an app has ended because what it knows is no longer valid, so that the process must build a new one. Either the
+// destination is now a different cluster or has a new ledger, or the other instances have forgotten this one.
+func startsOver(why error) bool {
+	_, replaced := errors.AsType[*replacedError](why)
+	return replaced || errors.Is(why, ledger.ErrForgotten)
+}
+
 // reread reads the configuration file again, and applies the settings that can change without a restart. It is called before the instance's
-// components are rebuilt for a replaced destination. The file is not watched during a rebuild, so a change could otherwise be missed.
+// components are rebuilt. The file is not watched during a rebuild, so a change could otherwise be missed.
 func (p *process) reread(c *config.Config) *config.Config {
 	if p.reload != nil {
 		if next, err := config.Load(p.reload.Path); err == nil {
@@ -243,7 +253,9 @@ func (a *app) startBase(base *stage, c *config.Config) {
 			if err := h.checkUniqueID(c.Admin.Address); err != nil {
 				return err
 			}
-			warnMissingID(h.log, c, func(mirror string) bool { return h.uncleanElections(mirror, "") })
+			if a.promise == nil {
+				warnMissingID(h.log, c, func(mirror string) bool { return h.uncleanElections(mirror, "") })
+			}
 			return h.registrar.Run(ctx)
 		})
 		if h.enforcer != nil {
@@ -266,15 +278,18 @@ func (a *app) startBase(base *stage, c *config.Config) {
 	}
 }
 
-// startWatchers starts the goroutines that wait for the app's readiness, or for a reason to end it.
+// startWatchers starts the goroutines that wait for the app's readiness, for a reason to end it, or for the end of other instances.
 func (a *app) startWatchers(watchers *stage) {
 	if a.loginChecker != nil {
 		watchers.run(a.loginChecker.Run)
 	}
+	var writers []*ledger.Writer
 	for _, h := range a.parts {
 		h.startMonitor(watchers)
 		watchers.run(h.watchDestination)
+		writers = append(writers, h.writer)
 	}
+	watchers.run(ledger.NewForgetter(a.id, a.log, writers...).Run)
 	watchers.run(func(ctx context.Context) error {
 		if by, ok := a.process.sockets.AwaitSuccessor(ctx); ok {
 			return &handoverError{by}
@@ -299,7 +314,7 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	alone := a.isAlone(func(*ledger.Instance) bool { return true })
 	kept := socks.KeptBySystemd()
 	handover, handedOver := errors.AsType[*handoverError](why)
-	_, replaced := errors.AsType[*replacedError](why)
+	again := startsOver(why)
 	last := a.isAlone(func(i *ledger.Instance) bool {
 		site, _ := i.Site()
 		return site == c.Instance.Site
@@ -310,8 +325,8 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	// empty, and the restart would have to wait for group.initial.rebalance.delay.ms (3 s).
 	var staysInGroup bool
 	switch {
-	case replaced:
-		// The destination was replaced. This process rebuilds its components, and rejoins as the same static member.
+	case again:
+		// This process rebuilds its components, and rejoins as the same static member.
 		staysInGroup = true
 	case handedOver:
 		staysInGroup = handover.successorID == a.id // The new process is the same static member only if it has the same id.
@@ -324,12 +339,12 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 			m.Stay() // The running mirrors will end without leaving the group.
 		}
 	}
-	if !replaced {
+	if !again {
 		socks.Release()
 	}
 	mirrors.cancel()
 	switch {
-	case replaced:
+	case again:
 		a.proxy.Hurry()
 	case socks.HasSuccessor():
 		a.proxy.Hurry()

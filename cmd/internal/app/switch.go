@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -51,6 +52,7 @@ func (a *app) newSwitch(c *config.Config) {
 	for _, m := range second.config(c).Mirrors {
 		if f := a.proxy.Front(m.Name); f != nil {
 			f.UseLedger(second.urgentWriter)
+			f.ServeWhile(a.promise.MayServe)
 			fronts[m.Name] = switchedFront{f}
 			a.proxyFronts = append(a.proxyFronts, f)
 		}
@@ -72,6 +74,7 @@ func (a *app) newSwitch(c *config.Config) {
 	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
 	a.attempts = attempt.New(services, front.Options{
 		Logger: a.log, Dir: dir, StayRegistered: second.registrar.KeepRegistered, WatchWrites: a.proxy.WatchWrites, Passed: a.proxy.Passed,
+		Promise: a.promise,
 	})
 	a.fronts = a.attempts.Fronts
 	a.reg.MustRegister(a.attempts)
@@ -88,6 +91,17 @@ func (a *app) newSwitch(c *config.Config) {
 			})
 		}
 	}
+}
+
+// newPromise returns the promise with which the other instances may forget this one, or nil if the instance can't afford to give it.
+func (a *app) newPromise(c *config.Config) *ledger.Promise {
+	hasFront := slices.ContainsFunc(a.destination().config(c).Mirrors, func(m config.Mirror) bool { return a.proxy.Front(m.Name) != nil })
+	if hasFront && len(a.parts) == 1 {
+		// The source has no ledger, so the instance can't tell whether the destination is down or only cut off from it. The promise would
+		// shut the source's clients out whenever the destination is down.
+		return nil
+	}
+	return ledger.NewPromise(hasFront)
 }
 
 // cluster returns the position of this cluster in the installation's pair of clusters: first or second, as in the configuration. In an

@@ -14,9 +14,10 @@ func forgetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "forget INSTANCE",
 		Short: "Remove an instance that is gone for good",
-		Long: `Remove the registration of an instance that will not come back. If unclean leader elections are supported, each failback and
-each recovery from such an election waits for all registered instances. The command is refused until 30 s after the
-instance's lease has ended. If the instance does come back, it registers again and reads the ledger before it serves clients.
+		Long: `Remove the registration of an instance that will not come back, so that switches, failbacks and recoveries no longer wait for it.
+Lockstep does that by itself after 90 s, except for instances of earlier releases, for the fronts of a source without a ledger, and
+while a cluster is down. The command is refused until 30 s after the instance's lease has ended. If the instance does come back, it
+registers again.
 
 ` + exitCodes,
 		Args: cobra.ExactArgs(1),

@@ -16,6 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/repair/latenote"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
@@ -48,7 +49,7 @@ func (m *Monitor) gatherFacts(l *snapshot, mirrors Mirrors) *verdict.Facts {
 				Kind: verdict.KindInstanceGone, Title: "gone",
 				Cause: "it has sent no heartbeat, and counts as gone since " +
 					i.Lease.UTC().Format(time.RFC3339) + ": it was killed, or can't reach the destination",
-				Remedy: "Start it again, or forget it if it is gone for good.", Command: problem.Run("forget", i.ID),
+				Remedy: goneRemedy(i), Command: problem.Run("forget", i.ID),
 			})
 		}
 	}
@@ -57,6 +58,16 @@ func (m *Monitor) gatherFacts(l *snapshot, mirrors Mirrors) *verdict.Facts {
 		f.Findings.Add("", "", p)
 	}
 	return f
+}
+
+// goneRemedy returns the advice about an instance whose lease has ended.
+func goneRemedy(i *ledger.Instance) string {
+	const remedy = "Start it again, or forget it if it is gone for good."
+	if !i.EndsByItself() {
+		return remedy
+	}
+	return fmt.Sprintf("%s Lockstep does that by itself once the instance has reached no cluster for %.0f s.",
+		remedy, timing.ForgetAfter.Seconds())
 }
 
 // Coverage reports which of the source's topics a mirror selects but doesn't copy yet. It is based on the newest list of topics that any

@@ -41,6 +41,10 @@ func (s *switchLeader) awaitedAcks(mirror string, lost bool) map[string]ledger.S
 		}
 	}
 
+	for _, id := range s.View.FrontsInTerm() {
+		out[id] = members[id]
+	}
+
 	for id, m := range members {
 		switch {
 		case m.Front:
@@ -58,6 +62,14 @@ func (s *switchLeader) awaitedAcks(mirror string, lost bool) map[string]ledger.S
 
 // awaitAcks waits until every instance has acknowledged that it has put the switch state st into effect.
 func (s *switchLeader) awaitAcks(ctx context.Context, mirror string, st ledger.Switch) (err error) {
+	// The fronts' terms are in other partitions of the ledger than the switch's state. A front whose term begins after ARMED reads that
+	// state before it opens, so one read to the end is enough (W48).
+	if st.Step == epoch.SwitchArmed && !st.Lost {
+		// The result is discarded because awaitedAcks reads the same View, which has every earlier term from now on.
+		if _, err := s.View.Sync(ctx, time.Now()); err != nil {
+			return err
+		}
+	}
 	s.View.UntilSwitch(ctx, func() bool {
 		var silent []string
 		holdup := ""
@@ -168,7 +180,7 @@ func (s *switchLeader) instancesGate(mirror string, lost bool) switchover.Gate {
 			"end it, or take it out of the clients' address")
 	case len(ids) > 0:
 		return switchover.RefuseEvenForced(name, "instance "+switchover.FirstFew(ids)+" is silent, and may still pass writes on",
-			problem.Say("start it again, or make sure that it has ended and run %s", problem.Run("forget", ids[0])))
+			s.silentRemedy(ids[0]))
 	case lost:
 	case !ledger.AllSupportMoves(s.View.Instances(), time.Now()):
 		return switchover.RefuseEvenForced(name, "an instance runs a release that can't switch",
@@ -183,6 +195,16 @@ func (s *switchLeader) instancesGate(mirror string, lost bool) switchover.Gate {
 			problem.Say("finish the upgrade first; %s shows the releases", problem.Run("instances")))
 	}
 	return switchover.Gate{Name: name, Level: switchover.OK, Text: fmt.Sprintf("%d of %d are alive", len(all), len(all))}
+}
+
+// silentRemedy returns the advice about an instance that keeps a planned switch from beginning, because its lease has ended.
+func (s *switchLeader) silentRemedy(id string) problem.Text {
+	forget := problem.Run("forget", id)
+	if i := s.View.Instance(id); i != nil && i.EndsByItself() {
+		return problem.Say("wait until it has reached no cluster for %.0f s, start it again, or make sure that it has ended and run %s",
+			timing.ForgetAfter.Seconds(), forget)
+	}
+	return problem.Say("start it again, or make sure that it has ended and run %s", forget)
 }
 
 // slowWritesWarning returns a front's message about a client whose pending writes would delay the state FENCED. It returns "" if no front

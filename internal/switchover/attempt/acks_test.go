@@ -2,6 +2,7 @@ package attempt
 
 import (
 	"context"
+	"encoding/json"
 	"net/url"
 	"testing"
 	"time"
@@ -85,5 +86,18 @@ func TestInstancesOfTwoReleasesAreNamed(t *testing.T) {
 		g := r.owner.instancesGate(testMirror, false)
 		require.Equal(t, switchover.Warning, g.Level, g.Text)
 		require.Contains(t, g.Text, "different releases")
+	})
+}
+
+// A late removal of a forgotten process's entries may hit those of the next process. Only that process's term is then left.
+func TestW48ASwitchWaitsForAFrontOfWhichOnlyTheTermIsLeft(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t)
+		term := &ledger.Note{Subject: "term.1", ID: ledger.InstanceKey("third"), Value: json.RawMessage(`{"front":true}`)}
+		require.NoError(t, r.owner.Writer.PutNotes(t.Context(), term))
+		require.Contains(t, r.owner.switches(switchover.Request{Force: true}, switchover.Refused).Why, "instance third is silent")
+		require.NoError(t, r.owner.Writer.DeleteInstance(t.Context(), "third"))
+		r.eventually("the check says yes", func() bool { return r.owner.checked().Ready })
 	})
 }

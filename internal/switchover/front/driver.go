@@ -94,7 +94,7 @@ func (d *driver) run(ctx context.Context) {
 // facts gathers from the ledgers what is needed to decide to which cluster the front passes clients. It also updates the times in its
 // argument. For each cluster, that is the last time at which the front passed clients to the cluster and could read its ledger.
 func (d *driver) facts(worked *[2]time.Time) sites.Facts {
-	f := sites.Facts{SourceOverride: d.sourceOverride(d.mirror)}
+	f := sites.Facts{SourceOverride: d.sourceOverride(d.mirror), Unheard: !d.o.Promise.MayServe()}
 	for h := range d.Ledgers {
 		c := h.Cluster
 		// These values are read before the switch's state, so that the state is at least as new as they are.

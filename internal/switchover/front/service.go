@@ -27,6 +27,8 @@ type Options struct {
 	// instance registered in the ledger, so that switches still wait for the instance.
 	Dir            string
 	StayRegistered func()
+	// Promise says until when the fronts may serve clients. It is nil if the instance has promised nothing.
+	Promise *ledger.Promise
 	// WatchWrites begins to collect the topics that this instance's clients change on a cluster. The function that it returns ends the
 	// collection and returns the topics. WatchWrites may be nil.
 	WatchWrites func(epoch.Side) func() ledger.Touched

@@ -21,6 +21,7 @@ const (
 	Disputed     ShutReason = "each cluster was put in use without the other's knowledge"
 	CutOff       ShutReason = "the other site does not answer, and the clients may have moved there while this cluster was out of use"
 	Unregistered ShutReason = "the front is not registered in the ledger yet"
+	Unheard      ShutReason = "this instance has reached neither ledger for a minute, so the others may switch the clients without it"
 )
 
 // ClusterFacts is what an instance knows about one cluster and its ledger when it decides to which cluster a front passes clients.
@@ -43,6 +44,8 @@ type Facts struct {
 	// no ledger. It is set if an operator, or a file from the instance's previous process, has stated that the clients are on the source.
 	// Its value is added to the leader epochs that clients see, and becomes Decision.Raise.
 	SourceOverride *int32
+	// Unheard means that the instance has renewed its entry in neither ledger for so long that the others may forget it.
+	Unheard bool
 }
 
 // Decision says what a front must do at the moment: pass clients to one cluster, make their requests wait for a switch, or stay shut.
@@ -91,6 +94,9 @@ func Decide(f Facts) Decision {
 		// The other ledger can't be read, and this cluster has had no clients recently. The clients may have failed over to the other
 		// cluster, and serving them here would give them old data (W24).
 		return Decision{At: at, Shut: CutOff}
+	case f.Unheard:
+		// A planned switch doesn't wait for a forgotten instance, so both clusters could take writes (W48).
+		return Decision{At: at, Shut: Unheard}
 	}
 	return f.obey(at, s.Raise(at))
 }

@@ -47,10 +47,9 @@ func TestEveryNoteOfAKilledInstanceGoes(t *testing.T) {
 		}
 
 		s.startAs(world.TwoSites, primary, func(f *world.File) { f.ID = "successor" })
-		time.Sleep(time.Minute)
-		s.run(standby, "forget "+killed)
-		time.Sleep(15 * time.Minute)
+		time.Sleep(16 * time.Minute)
 		require.Empty(s, s.notesOf(killed))
+		require.Empty(s, s.ledgersWith(killed))
 		require.Subset(s, s.notesOf("at-"+standby), []string{"needs", "status-report", "uses"}, "a running instance keeps its notes")
 	})
 }
@@ -73,13 +72,13 @@ func (s *twoSites) ledgerOptions(site string) ledger.ViewOptions {
 	}
 }
 
-// notesOf returns the subjects of the notes with the scope PerInstance that name an instance, in both ledgers.
+// notesOf returns the subjects of the notes whose key names an instance, in both ledgers.
 func (s *twoSites) notesOf(instance string) (subjects []string) {
 	for _, site := range []string{primary, standby} {
 		v, err := ledger.ReadOnce(s.Context(), s.ledgerOptions(site))
 		require.NoError(s, err)
 		for n := range v.EachNote {
-			if n.Scope() == ledger.PerInstance && strings.Contains(n.Key(), instance) {
+			if strings.Contains(n.Key(), instance) {
 				subjects = append(subjects, n.Subject)
 			}
 		}
