@@ -30,8 +30,8 @@
 //
 //  1. If the proxy verifies the client's login itself, it reads only the login's messages until the login has succeeded
 //     (logins_swap_client.go).
-//  2. The request waits while a switch has shut the front (front_fence.go), and then while the proxy logs in at the broker
-//     (logins_swap_broker.go).
+//  2. The request waits while a switch has shut the front (front_fence.go) or the instance may have been forgotten
+//     (front_promise.go), and then while the proxy logs in at the broker (logins_swap_broker.go).
 //  3. The request's header decides whether the request streams to the broker, or is buffered (request.go). A buffered request waits for
 //     memory (memory_budget.go).
 //  4. The front remembers the written topics for a switch (switch_written_topics.go), counts the client (clients_count.go), and may sample

@@ -30,4 +30,5 @@
 //     partition_local.go and partition_offset_hints.go add facts that only this instance has.
 //   - Writing: writer.go, with writer_txn.go for transactions, writer_group_commit.go for writes that share a transaction, and
 //     writer_without_txn.go for writes without a transaction. instance_lease.go renews this instance's lease.
+//   - The end of an instance: instance_promise.go is its own part, and instance_forget.go that of the others.
 package ledger

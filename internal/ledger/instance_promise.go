@@ -16,7 +16,7 @@ import (
 // termNote holds that one process of an instance is registered, and has not been forgotten. The subject ends in a random token, so a
 // delayed removal of an earlier term can't remove this one. The id is the key of the instance's entry, which puts both into the same
 // partition of the ledger topic.
-var termNote = Declare[term]("term.*", PerInstance, "e5afb71d").Loose()
+var termNote = Declare[term]("term.*", PerInstance, "f949633f").Loose()
 
 type term struct {
 	Front bool `json:"front,omitempty"` // whether the process serves a front
