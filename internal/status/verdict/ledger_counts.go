@@ -162,6 +162,7 @@ func (c *LedgerCounts) Count(e PartitionFacts) {
 	}
 	c.states[StateLabel(r.State, e.Detach)]++
 	c.countRoom(e)
+	c.countSpans(e)
 	c.fills.count(e)
 	t := c.diagnose(e)
 	if t.Kind == "" {
