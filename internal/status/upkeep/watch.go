@@ -93,6 +93,8 @@ func (w *Watch) Validities(now time.Time) []tlsconf.Validity {
 func (w *Watch) Run(ctx context.Context, cl *kgo.Client) {
 	pauses := backoff.New(listInterval, silentAfter)
 	probeAt := time.Now().Add(probeInterval)
+	var oauth []tlsconf.Validity
+	var oauthReadAt time.Time
 	for {
 		pause := listInterval
 		running := w.list(ctx, cl)
@@ -105,8 +107,13 @@ func (w *Watch) Run(ctx context.Context, cl *kgo.Client) {
 			probeAt = time.Now().Add(probeInterval)
 			w.probe(ctx)
 		}
+		// The file is read even while the cluster doesn't answer, because an expired authority may be the reason.
+		if time.Since(oauthReadAt) >= probeInterval {
+			oauthReadAt = time.Now()
+			oauth = OAuthAuthorities(w.c.SASL, oauthReadAt)
+		}
 		inUse := w.c.InUse()
-		w.seen.Store(&sighting{problems: w.judge(inUse), oauth: OAuthAuthorities(w.c.SASL, time.Now()), inUse: inUse})
+		w.seen.Store(&sighting{problems: w.judge(inUse), oauth: oauth, inUse: inUse})
 		if !backoff.Sleep(ctx, pause) {
 			return
 		}
