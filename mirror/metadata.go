@@ -4,9 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -236,7 +234,7 @@ func fetchCluster(ctx context.Context, cl *kgo.Client, topics []string) (*engine
 func clusterOf(m *ask.Snapshot) *engine.Cluster {
 	c := &engine.Cluster{Brokers: map[int32]string{}, Topics: map[string]*engine.TopicMeta{}, TopicErrors: map[string]error{}}
 	for _, b := range m.Brokers {
-		c.Brokers[b.NodeID] = net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
+		c.Brokers[b.NodeID] = ask.Address(b)
 	}
 	for name, t := range m.Topics {
 		switch {

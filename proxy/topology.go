@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -149,7 +147,7 @@ func (t *topology) refresh(ctx context.Context) error {
 	old := t.snap.Load()
 	snap := &topoSnap{brokers: make(map[int32]topoBroker, len(meta.Brokers))}
 	for _, b := range meta.Brokers {
-		addr := net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
+		addr := ask.Address(b)
 		snap.brokers[b.NodeID] = topoBroker{addr: addr}
 		if was, ok := old.brokers[b.NodeID]; !ok || was.addr != addr {
 			if ok {

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
-	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -137,7 +135,7 @@ func (w *Watch) probe(ctx context.Context) {
 	addresses := slices.Clone(w.c.Bootstrap)
 	if w.c.Security.TLS != nil {
 		for _, b := range w.brokers {
-			addresses = append(addresses, addressOf(b))
+			addresses = append(addresses, ask.Address(b))
 		}
 	}
 	slices.Sort(addresses)
@@ -149,10 +147,6 @@ func (w *Watch) probe(ctx context.Context) {
 		}
 	}
 	w.failures = failures
-}
-
-func addressOf(b kadm.BrokerDetail) string {
-	return net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
 }
 
 func (w *Watch) judge(inUse bool) (found []problem.Problem) {
@@ -180,7 +174,7 @@ func (w *Watch) judge(inUse bool) (found []problem.Problem) {
 // unverifiedBroker returns a problem if a broker's certificate has failed the latest probe, and otherwise nil.
 func (w *Watch) unverifiedBroker(inUse bool) *problem.Problem {
 	for _, b := range w.brokers {
-		err := w.failed[addressOf(b)]
+		err := w.failed[ask.Address(b)]
 		if !errors.Is(err, kconn.ErrCertificate) {
 			continue
 		}
