@@ -142,12 +142,17 @@ func (d *changeExchange) createdACLNotes(response []byte) (notes changeNotes) {
 		if resp.Results[i].ErrorCode != 0 {
 			continue
 		}
-		notes.addCreated(d.w.view, deletenote.ACL(ledger.ACL{
-			Resource: a.ResourceType.String(), Name: a.ResourceName, Pattern: a.ResourcePatternType.String(),
-			Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.PermissionType.String(),
-		}))
+		notes.addCreated(d.w.view, aclItem(a))
 	}
 	return notes
+}
+
+// aclItem identifies an ACL. Its creation and its deletion must give the same item.
+func aclItem(a kmsg.CreateACLsRequestCreation) deletenote.Item {
+	return deletenote.ACL(ledger.ACL{
+		Resource: a.ResourceType.String(), Name: a.ResourceName, Pattern: a.ResourcePatternType.String(),
+		Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.PermissionType.String(),
+	})
 }
 
 // deletedACLNotes returns a ledger note for each ACL that a client has deleted. The response lists every ACL that a filter of the request
@@ -163,9 +168,9 @@ func (d *changeExchange) deletedACLNotes(response []byte) (notes changeNotes) {
 				continue
 			}
 			notes.addChanged(changenote.ACLs)
-			notes.addDeleted(deletenote.ACL(ledger.ACL{
-				Resource: a.ResourceType.String(), Name: a.ResourceName, Pattern: a.ResourcePatternType.String(),
-				Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.PermissionType.String(),
+			notes.addDeleted(aclItem(kmsg.CreateACLsRequestCreation{
+				ResourceType: a.ResourceType, ResourceName: a.ResourceName, ResourcePatternType: a.ResourcePatternType,
+				Principal: a.Principal, Host: a.Host, Operation: a.Operation, PermissionType: a.PermissionType,
 			}))
 		}
 	}
@@ -222,6 +227,19 @@ type configResource struct {
 	name string
 }
 
+// acceptedResources returns the resources whose change the broker has accepted.
+func acceptedResources[R kmsg.AlterConfigsResponseResource | kmsg.IncrementalAlterConfigsResponseResource](
+	results []R,
+) map[configResource]bool {
+	accepted := map[configResource]bool{}
+	for _, result := range results {
+		if r := kmsg.AlterConfigsResponseResource(result); r.ErrorCode == 0 {
+			accepted[configResource{r.ResourceType, r.ResourceName}] = true
+		}
+	}
+	return accepted
+}
+
 // addConfigs adds the notes for a resource whose configs a client has changed. removed says that the client has removed configs.
 func (n *changeNotes) addConfigs(v *ledger.View, r configResource, removed bool) {
 	switch {
@@ -244,12 +262,7 @@ func (d *changeExchange) replacedConfigNotes(response []byte) (notes changeNotes
 	if resp.ReadFrom(response) != nil {
 		return notes
 	}
-	accepted := map[configResource]bool{}
-	for _, r := range resp.Resources {
-		if r.ErrorCode == 0 {
-			accepted[configResource{r.ResourceType, r.ResourceName}] = true
-		}
-	}
+	accepted := acceptedResources(resp.Resources)
 	var q kmsg.AlterConfigsRequest
 	if len(accepted) == 0 || !d.readRequest(&q) || q.ValidateOnly {
 		return notes
@@ -268,12 +281,7 @@ func (d *changeExchange) alteredConfigNotes(response []byte) (notes changeNotes)
 	if resp.ReadFrom(response) != nil {
 		return notes
 	}
-	accepted := map[configResource]bool{}
-	for _, r := range resp.Resources {
-		if r.ErrorCode == 0 {
-			accepted[configResource{r.ResourceType, r.ResourceName}] = true
-		}
-	}
+	accepted := acceptedResources(resp.Resources)
 	var q kmsg.IncrementalAlterConfigsRequest
 	if len(accepted) == 0 || !d.readRequest(&q) || q.ValidateOnly {
 		return notes
