@@ -109,6 +109,8 @@ func TestW48AnInstanceThatRenewsAfterItsRemovalStartsOver(t *testing.T) {
 			require.ErrorIs(r.t, r.renew(x), ErrForgotten)
 			require.False(r.t, promise.MayServe())
 		}
+		require.ErrorIs(r.t, x.Run(r.t.Context()), ErrForgotten)
+		require.Equal(r.t, []string{"x"}, r.ids(), "it can be forgotten again if it dies now")
 	})
 }
 

@@ -96,8 +96,8 @@ func NewRegistrar(o RegistrarOptions) *Registrar {
 // rewriting it. Each rewrite reports how far the instance has read the ledger. Run rewrites early after reading an entry that all instances
 // must acknowledge, such as a truncation.
 //
-// When ctx ends, Run deregisters the instance, and [View.Fresh] becomes false. It does the same, and returns [ErrForgotten], if the
-// other instances may have forgotten this one.
+// When ctx ends, Run deregisters the instance, and [View.Fresh] becomes false. Run returns [ErrForgotten] if the other instances may
+// have forgotten this one. The instance then stays registered, and must start over.
 func (r *Registrar) Run(ctx context.Context) error {
 	if err := r.o.View.WaitReady(ctx); err != nil {
 		return nil
@@ -116,6 +116,8 @@ func (r *Registrar) Run(ctx context.Context) error {
 			break
 		}
 		if err := r.pause(ctx, wait); err != nil {
+			// The instance's fronts still run, and may write acknowledgements. Without the entry, nobody could remove those.
+			r.KeepRegistered()
 			return err
 		}
 	}

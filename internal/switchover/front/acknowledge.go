@@ -71,9 +71,13 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 			with = append(with, members)
 		}
 
-		// No switch waits for an acknowledgement of HELD, so none is written. Any other acknowledgement is written whenever it differs from
-		// the one in the ledger. That also repairs an entry that a delayed write has replaced.
-		if st.Step != epoch.SwitchHeld && (members != nil || h.View.SwitchAcks(d.mirror)[d.ID] != toStore) {
+		switch {
+		case st.Step == epoch.SwitchHeld:
+			// No switch waits for an acknowledgement of HELD.
+		case !d.o.Promise.MayServe():
+			// The instance may have been forgotten. An acknowledgement without the instance's entry would block every planned switch.
+		case members != nil || h.View.SwitchAcks(d.mirror)[d.ID] != toStore:
+			// Comparing with the ledger also repairs an entry that a delayed write has replaced.
 			if storeAck(ctx, h, d.mirror, toStore, with...) == nil {
 				lastReport = nextReport
 			} else {
