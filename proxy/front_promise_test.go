@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -21,10 +22,13 @@ func TestW48ARequestWaitsWhileTheInstanceMayBeForgotten(t *testing.T) {
 		c.send(request(keyHeartbeat, 0, 3, nil, nil))
 		c.hears(3, "source")
 
-		// Had the write passed, its response would close the connection.
 		c.send(produceFrame(4, -1))
-		time.Sleep(time.Second)
+		require.NoError(t, c.SetReadDeadline(time.Now().Add(time.Second)))
+		_, err := c.r.Peek(1)
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+
 		silent.Store(false)
+		require.NoError(t, c.SetReadDeadline(time.Now().Add(time.Second)))
 		c.hears(4, "source")
 	})
 }
