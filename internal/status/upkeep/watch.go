@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
-	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -93,6 +91,8 @@ func (w *Watch) Validities(now time.Time) []tlsconf.Validity {
 func (w *Watch) Run(ctx context.Context, cl *kgo.Client) {
 	pauses := backoff.New(listInterval, silentAfter)
 	probeAt := time.Now().Add(probeInterval)
+	var oauth []tlsconf.Validity
+	var oauthReadAt time.Time
 	for {
 		pause := listInterval
 		running := w.list(ctx, cl)
@@ -105,8 +105,13 @@ func (w *Watch) Run(ctx context.Context, cl *kgo.Client) {
 			probeAt = time.Now().Add(probeInterval)
 			w.probe(ctx)
 		}
+		// The file is read even while the cluster doesn't answer, because an expired authority may be the reason.
+		if time.Since(oauthReadAt) >= probeInterval {
+			oauthReadAt = time.Now()
+			oauth = OAuthAuthorities(w.c.SASL, oauthReadAt)
+		}
 		inUse := w.c.InUse()
-		w.seen.Store(&sighting{problems: w.judge(inUse), oauth: OAuthAuthorities(w.c.SASL, time.Now()), inUse: inUse})
+		w.seen.Store(&sighting{problems: w.judge(inUse), oauth: oauth, inUse: inUse})
 		if !backoff.Sleep(ctx, pause) {
 			return
 		}
@@ -130,7 +135,7 @@ func (w *Watch) probe(ctx context.Context) {
 	addresses := slices.Clone(w.c.Bootstrap)
 	if w.c.Security.TLS != nil {
 		for _, b := range w.brokers {
-			addresses = append(addresses, addressOf(b))
+			addresses = append(addresses, ask.Address(b))
 		}
 	}
 	slices.Sort(addresses)
@@ -142,10 +147,6 @@ func (w *Watch) probe(ctx context.Context) {
 		}
 	}
 	w.failures = failures
-}
-
-func addressOf(b kadm.BrokerDetail) string {
-	return net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
 }
 
 func (w *Watch) judge(inUse bool) (found []problem.Problem) {
@@ -173,7 +174,7 @@ func (w *Watch) judge(inUse bool) (found []problem.Problem) {
 // unverifiedBroker returns a problem if a broker's certificate has failed the latest probe, and otherwise nil.
 func (w *Watch) unverifiedBroker(inUse bool) *problem.Problem {
 	for _, b := range w.brokers {
-		err := w.failed[addressOf(b)]
+		err := w.failed[ask.Address(b)]
 		if !errors.Is(err, kconn.ErrCertificate) {
 			continue
 		}
