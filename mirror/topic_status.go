@@ -15,7 +15,7 @@ const (
 	TopicFailed     = topics.StateFailed     // refused for the given reason, and retried at each sync
 	TopicExcluded   = topics.StateExcluded   // left out although topics.include matches it
 	TopicUnselected = topics.StateUnselected // mirrored before and no longer selected; read-only
-	// TopicSourceDeleted is a copy whose original the source has deleted. It is read-only.
+	// TopicSourceDeleted is a copy whose original the source has deleted. It is read-only, or hidden from clients.
 	TopicSourceDeleted = topics.StateSourceDeleted
 )
 
@@ -23,7 +23,7 @@ const (
 type TopicStatus struct {
 	Mirror, Topic string
 	State         string
-	Reason        string // a short code for the cause, if State is TopicFailed
+	Reason        string // a short code for the cause if State is TopicFailed, and "hidden" for a hidden copy
 	Text          string
 	// Replaced is true if the source definitely has a different topic under this name. That fact is stored in the ledger once all of the
 	// source's brokers agree.

@@ -167,7 +167,7 @@ func (s *Service) find(
 		if !match(p.Topic) || !belongs(p) {
 			continue
 		}
-		if change && len(sel.Topics) == 0 && deletenote.StaysBehind(s.o.View, p) {
+		if len(sel.Topics) == 0 && deletenote.StaysBehind(s.o.View, p) {
 			continue // Only a request that names a deleted topic applies to its hidden copy.
 		}
 		out = append(out, p)

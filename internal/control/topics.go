@@ -7,7 +7,7 @@ type UnmirroredTopic struct {
 	Mirror string `json:"mirror"`
 	Topic  string `json:"topic"`
 	State  string `json:"state"`            // FAILED, EXCLUDED or UNSELECTED
-	Reason string `json:"reason,omitempty"` // for the state FAILED, the cause in one word
+	Reason string `json:"reason,omitempty"` // for the state FAILED, the cause in one word; "hidden" for a deleted topic's hidden copy
 	Text   string `json:"text"`
 	// Replaced is true if this instance has found that the source now has a different topic under this name. The ledger may not show that
 	// yet, because the fact is stored only once all of the source's brokers agree.

@@ -154,8 +154,8 @@ func summarisePartitions(ps []control.Partition) (t problem.Text) {
 	return t
 }
 
-// addTopics adds the topics that are not mirrored to the output. Topics that are excluded on purpose are not a problem, so they are added
-// only with showExcluded or --wide.
+// addTopics adds the topics that are not mirrored to the output. Topics that are excluded on purpose are not a problem, and neither are
+// the hidden copies of deleted topics. So they are added only with showExcluded or --wide.
 func addTopics(a *textOutput, ts []control.UnmirroredTopic, unlisted int, showExcluded bool) {
 	var rows []table.Row
 	var failed, excluded remarkList
@@ -164,7 +164,7 @@ func addTopics(a *textOutput, ts []control.UnmirroredTopic, unlisted int, showEx
 		a.commands.Add(stored.Topic(why, t.Mirror, t.Topic, t.State, t.Reason)...)
 		rows = append(rows, table.Row{t.Mirror, t.Topic, t.State, t.Reason, why})
 		why = fmt.Sprintf("%s (%s)", why, strings.TrimSuffix(t.State+", "+t.Reason, ", "))
-		if t.State != stateExcluded {
+		if t.State != stateExcluded && t.Reason != "hidden" {
 			failed.add("topic "+t.Topic, why)
 		} else if showExcluded {
 			excluded.add("topic "+t.Topic, why)

@@ -109,7 +109,8 @@ func (d *partitionFlags) listDeletedTopics(cmd *cobra.Command, asJSON bool) erro
 			})
 		}
 		a := newOutput(cmd, "Lockstep keeps the records of %s.", plural.Of(len(found), "deleted topic"))
-		if short := []int{0, 1, 2, 3}; !a.wide {
+		if !a.wide {
+			short := []int{0, 1, 2, 3}
 			header = columns(header, short)
 			rows = columnsOf(rows, short)
 		}

@@ -16,6 +16,8 @@ func Topic(words, mirror, topic, state, reason string) problem.Commands {
 	follow := problem.Run("failback --mirror", mirror, "--topic", topic)
 	var fitting problem.Commands
 	switch {
+	case reason == "hidden":
+		fitting.Add(problem.Run("diverged export --deleted --topic", topic))
 	case state == "UNSELECTED", state == "SOURCE_DELETED":
 		fitting.Add(keep, drop)
 	case reason == "topic_recreated":

@@ -33,7 +33,7 @@ const (
 type Status struct {
 	Mirror, Topic string
 	State         string
-	Reason        string // a short word for the cause, if State is StateFailed
+	Reason        string // a short word for the cause if State is StateFailed, and "hidden" for a hidden copy
 	Text          string
 	// Replaced is true if the source certainly has a different topic under this name. The ledger stores that fact once all of the source's
 	// brokers confirm it.
@@ -125,7 +125,7 @@ func (s *Syncer) Unmirrored() []Status {
 			continue
 		}
 		if h := deletenote.HiddenCopy(s.local.View, f.Topic); h != nil {
-			add(f.Topic, StateSourceDeleted, hiddenCopyText(f.Topic, h))
+			rows = append(rows, Status{Mirror: s.o.Name, Topic: f.Topic, State: StateSourceDeleted, Reason: "hidden", Text: hiddenCopyText(f.Topic, h)})
 		} else {
 			add(f.Topic, StateSourceDeleted, "the source has deleted it: "+DeletedTopicAdvice(f.Topic))
 		}
