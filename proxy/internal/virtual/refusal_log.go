@@ -1,6 +1,8 @@
 package virtual
 
 import (
+	"context"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -34,10 +36,16 @@ type refusedWrite struct {
 func (l *refusalLog) log(x Exchange, now time.Time, k partkey.Key, code int16, why string) {
 	id := x.Header().ClientID
 	r := refusedWrite{k.Topic, string(id[:min(len(id), 256)]), code}
-	if l.shouldLog(r, now) {
-		x.Log().Warn("a client's write was refused", "topic", k.Topic, "partition", k.Partition, "client_id", r.client,
-			"error", kerr.TypedErrorForCode(code).Message, "why", why)
+	if !l.shouldLog(r, now) {
+		return
 	}
+	level := slog.LevelWarn
+	if code == retryLater {
+		// The client looks for the leader and writes again, as it must after each election and each switch. Nobody has made a mistake.
+		level = slog.LevelInfo
+	}
+	x.Log().Log(context.Background(), level, "a client's write was refused", "topic", k.Topic, "partition", k.Partition,
+		"client_id", r.client, "error", kerr.TypedErrorForCode(code).Message, "why", why)
 }
 
 func (l *refusalLog) shouldLog(r refusedWrite, now time.Time) bool {
