@@ -27,6 +27,9 @@ type offsetsFeed struct {
 	wanted  atomic.Bool // this instance mirrors at least one partition
 	running atomic.Bool
 	gap     atomic.Bool // commits may have been missed, so all groups must be read again
+	// sawGroup is set if a selected group has committed since the last sweep began. If it has committed only in other instances'
+	// partitions, this instance would otherwise not know of any group until the next sweep.
+	sawGroup atomic.Bool
 
 	progress feedProgress
 }
@@ -222,6 +225,9 @@ func (s *Sync) addHints(records []*kgo.Record, open openCommits) {
 		name, h, ok := parseCommit(r.Key, r.Value)
 		if !ok {
 			continue
+		}
+		if !s.feed.sawGroup.Load() && s.o.Match(name) {
+			s.feed.sawGroup.Store(true)
 		}
 		if p := s.find(h.key.Topic, h.key.Partition); p == nil || p.lastSyncDone {
 			continue

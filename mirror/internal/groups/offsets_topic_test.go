@@ -96,3 +96,23 @@ func FuzzParseCommit(f *testing.F) {
 		}
 	})
 }
+
+// The instance that copies the group's offsets waits for this one's progress, which is published only if there are groups.
+func TestTheFirstGroupCountsWhereverItsPartitionsAre(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newGroupRig(t, 1, "in", "out")
+		r.s.o.Match = func(group string) bool { return group == "g" }
+		r.s.feed.running.Store(true)
+		hasGroupsAfter := func(records ...*kgo.Record) bool {
+			r.s.addHints(records, openCommits{})
+			require.NoError(t, r.s.readDue(t.Context(), syncPass{scope: isMirrored}, false))
+			return r.s.hasGroups.Load()
+		}
+		require.False(t, hasGroupsAfter())
+		require.False(t, hasGroupsAfter(commitRecord("excluded", "elsewhere", 1)))
+		require.True(t, hasGroupsAfter(commitRecord("g", "elsewhere", 1)))
+		require.True(t, hasGroupsAfter())
+		r.s.plan.again = true
+		require.False(t, hasGroupsAfter(), "the brokers list no such group any more")
+	})
+}

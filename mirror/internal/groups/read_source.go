@@ -171,6 +171,9 @@ func (s *Sync) readDue(ctx context.Context, x syncPass, whole bool) error {
 	begin := whole || (len(p.sweep) == 0 && sweepDue)
 	// the groups to read; the value is true for a group that the periodic read of all groups (the sweep) has picked
 	picked := map[string]bool{}
+	if begin {
+		s.feed.sawGroup.Store(false) // The list below has each group that has committed so far.
+	}
 	if begin || (!fed && p.stale(now)) {
 		// A sweep, which reads all groups, needs a fresh list of the groups. If the offsets topic is not being read, only such a list shows
 		// new groups between two sweeps. So the list is then renewed whenever it is stale.
@@ -283,7 +286,7 @@ func (s *Sync) readGroups(ctx context.Context, picked map[string]bool, x syncPas
 	if len(s.plan.names) != len(s.plan.watched) {
 		s.plan.sort()
 	}
-	s.hasGroups.Store(len(s.plan.names) > 0)
+	s.hasGroups.Store(len(s.plan.names) > 0 || s.feed.sawGroup.Load())
 	responded = true
 	take := func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
 		compare, requested := picked[name]
