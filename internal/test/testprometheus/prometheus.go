@@ -47,16 +47,31 @@ type Prometheus struct {
 // fires, and every threshold of 10 s or more becomes 5 s. The rules' own tests cover the real times.
 func Start(t testing.TB, target string) *Prometheus {
 	t.Helper()
+	rules := regexp.MustCompile(`(?m)^ +for: .*\n`).ReplaceAllString(file(t, "alerts.yml"), "")
+	rules = regexp.MustCompile(`(?m)> (\d\d+|8 \* 86400)$`).ReplaceAllString(rules, "> 5")
+	return start(t, rules, strings.ReplaceAll(scraping(t, target), "15s", "1s"))
+}
+
+// StartAsDeployed is like Start, but leaves all times and thresholds as users get them.
+func StartAsDeployed(t testing.TB, targets ...string) *Prometheus {
+	t.Helper()
+	return start(t, file(t, "alerts.yml"), scraping(t, targets...))
+}
+
+// scraping returns deploy/prometheus.yml with the given targets.
+func scraping(t testing.TB, targets ...string) string {
+	t.Helper()
+	return strings.ReplaceAll(file(t, "prometheus.yml"), "127.0.0.1:9644", strings.Join(targets, `", "`))
+}
+
+func start(t testing.TB, rules, config string) *Prometheus {
+	t.Helper()
 	testkafka.RequirePrograms(t, "prometheus")
 	ports, err := testkafka.ReservePorts(1)
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
 	dir := t.TempDir()
-	rules := regexp.MustCompile(`(?m)^ +for: .*\n`).ReplaceAllString(file(t, "alerts.yml"), "")
-	for name, text := range map[string]string{
-		"alerts.yml":     regexp.MustCompile(`(?m)> (\d\d+|8 \* 86400)$`).ReplaceAllString(rules, "> 5"),
-		"prometheus.yml": strings.NewReplacer("127.0.0.1:9644", target, "15s", "1s").Replace(file(t, "prometheus.yml")),
-	} {
+	for name, text := range map[string]string{"alerts.yml": rules, "prometheus.yml": config} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
 	cmd := exec.Command("prometheus", "--config.file", filepath.Join(dir, "prometheus.yml"),
@@ -116,6 +131,20 @@ func (p *Prometheus) Firing() map[string]string {
 		}
 	}
 	return out
+}
+
+// EverIn returns the labels of each alert that has been in a state, "pending" or "firing", since Prometheus started.
+func (p *Prometheus) EverIn(state string) (alerts []map[string]string) {
+	p.t.Helper()
+	var data struct {
+		Result []struct{ Metric map[string]string }
+	}
+	expr := fmt.Sprintf("count_over_time(ALERTS{alertstate=%q}[%ds])", state, int(time.Since(p.began).Seconds())+1)
+	require.NoError(p.t, p.get("query", url.Values{"query": {expr}}, &data))
+	for _, r := range data.Result {
+		alerts = append(alerts, r.Metric)
+	}
+	return alerts
 }
 
 // Dashboard runs the dashboard's queries with sample values for its variables, and returns the results by panel. For a tile, it returns the
