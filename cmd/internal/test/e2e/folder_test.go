@@ -77,7 +77,10 @@ func (h *firstHour) await(line string) (out []byte) {
 }
 
 func (h *firstHour) serve(line string) *testkafka.Process {
-	log := filepath.Join(h.TempDir(), "log")
+	return h.serveWithLog(line, filepath.Join(h.TempDir(), "log"))
+}
+
+func (h *firstHour) serveWithLog(line, log string) *testkafka.Process {
 	p, err := testkafka.StartProcess(h.shell(line), log)
 	require.NoError(h, err)
 	h.Cleanup(func() {

@@ -26,10 +26,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// The ports that init chooses for an address with the first: that of broker 1, and the one for the balancers' checks.
+// The ports that init chooses for an address with the first: that of broker 1, the admin API's, and the one for the balancers' checks.
 const (
 	frontPort  = ":19092"
 	brokerPort = ":19101"
+	adminPort  = ":9644"
 	healthPort = ":9645"
 )
 
@@ -199,14 +200,17 @@ func (p *place) hosts() string { return p.machines[0].host + "," + p.machines[1]
 func (c *country) distribute(p *place, balancerFile string) {
 	o := c.other(p)
 	for _, m := range p.machines {
-		m.save("lockstep.yaml", strings.NewReplacer(
-			"0.0.0.0:", m.host+":", "\nadmin:\n", "\nadmin:\n  address: "+m.host+":9644\n",
-			c.ip(o.n+nearBroker)+nearPort, c.ip(o.n+farBroker+overLink)+farPort,
-		).Replace(c.read("lockstep.yaml")))
+		m.install(strings.ReplaceAll(c.read("lockstep.yaml"), c.ip(o.n+nearBroker)+nearPort, c.ip(o.n+farBroker+overLink)+farPort))
 	}
 	p.balancer.save(balancerFile, strings.NewReplacer(
 		c.host+":", p.balancer.host+":", c.ip(o.n+1)+":", c.ip(o.n+1+overLink)+":", c.ip(o.n+2)+":", c.ip(o.n+2+overLink)+":",
 	).Replace(c.read(balancerFile)))
+}
+
+// install saves Lockstep's file on a machine. The machines of a test share their interfaces, so each listens only on its own address.
+func (h *firstHour) install(file string) {
+	own := strings.NewReplacer("0.0.0.0:", h.host+":", "\nadmin:\n", "\nadmin:\n  address: "+h.host+adminPort+"\n")
+	h.save("lockstep.yaml", own.Replace(file))
 }
 
 // start runs the commands for Lockstep and HAProxy at a site.

@@ -57,8 +57,13 @@ type workload struct {
 
 func newWorkload(c *country) *workload {
 	require.NoError(c, content.CreateTopic(c.ctx, c.sites[0].kafka.Bootstrap(), workloadTopic, workloadPartitions, nil))
+	return workloadWith(c.ctx, c.T, kgo.Dialer(c.dial))
+}
+
+// workloadWith is for a test that has created the topic itself.
+func workloadWith(ctx context.Context, t *testing.T, dialer kgo.Opt) *workload {
 	return &workload{
-		t: c.T, ctx: c.ctx, dialer: kgo.Dialer(c.dial),
+		t: t, ctx: ctx, dialer: dialer,
 		acked: map[string]spot{}, read: map[spot][]string{}, committed: map[int32]int64{}, rejoined: map[*kgo.Client]bool{},
 	}
 }
@@ -293,7 +298,7 @@ func (w *workload) judge(address string, imported ...string) {
 		require.Contains(t, w.read[at], value, "the group has skipped %v", at)
 		found[value] = at
 	}
-	require.ElementsMatch(t, slices.Collect(maps.Keys(w.acked)), slices.Collect(maps.Keys(found)), "the log has what was acknowledged")
+	require.Equal(t, slices.Sorted(maps.Keys(w.acked)), slices.Sorted(maps.Keys(found)), "the log has what was acknowledged")
 	for id, count := range w.next {
 		last := map[int32]int64{}
 		for n := range count {
