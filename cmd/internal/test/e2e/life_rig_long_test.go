@@ -144,6 +144,8 @@ func (s *standbyLife) newSite(name, balancer string, machine func() *firstHour) 
 		"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": "2000", "replica.lag.time.max.ms": "30000",
 		"controller.quorum.fetch.timeout.ms": "10000", "replica.fetch.wait.max.ms": "500",
 		"min.insync.replicas": "2",
+		// Each election is an event of the life, so that the test knows which warnings have a reason.
+		"auto.leader.rebalance.enable": "false",
 		// A lowered retention takes effect within a round.
 		"log.retention.check.interval.ms": "10000", "log.cleaner.backoff.ms": "15000",
 	}

@@ -24,7 +24,12 @@ func brokerWarnings() []string {
 		"source broker: will try again",
 		"destination broker: will try again",
 		"ledger: can't read",
-		"reason=connect_failed",
+		// Whichever request meets the broker at that moment fails, and its warning gives the true cause.
+		"connection refused",
+		"err=EOF",
+		"NOT_COORDINATOR",
+		"COORDINATOR_LOAD_IN_PROGRESS",
+		"COORDINATOR_NOT_AVAILABLE",
 		reordering,
 	}
 }
