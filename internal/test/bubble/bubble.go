@@ -6,6 +6,7 @@
 package bubble
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -26,6 +27,9 @@ type Options struct {
 	Net simnet.Options
 	// Label is attached to the test's goroutines, so that the stack trace of a panic shows which scenario was running.
 	Label string
+	// Tick is how far the fake clock must advance to count as running, 100 ms by default. Each tick wakes a goroutine, so a test that
+	// sleeps for days needs a longer one.
+	Tick time.Duration
 }
 
 // T is a testing.T for a test that runs with the fake clock of testing/synctest and with a simulated network. Such a test can't have
@@ -93,7 +97,7 @@ func Run(t *testing.T, o Options, f func(*T)) {
 		synctest.Test(t, func(t *testing.T) {
 			go func() {
 				for ; t.Context().Err() == nil; ticks.Add(1) {
-					time.Sleep(100 * time.Millisecond)
+					time.Sleep(cmp.Or(o.Tick, 100*time.Millisecond))
 				}
 			}()
 			t.Cleanup(func() { time.Sleep(drainTime) })

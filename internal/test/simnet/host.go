@@ -16,12 +16,29 @@ import (
 type Host struct {
 	n          *Network
 	name, site string
+	machine    netip.Addr // the address of the machine, if the host has one of its own
 
 	dead, down, frozen bool
 }
 
 // Host adds a process at a site.
 func (n *Network) Host(site, name string) *Host { return &Host{n: n, name: name, site: site} }
+
+// HostOn adds a process on the machine with the given address. For this process, 0.0.0.0 and 127.0.0.1 mean that address, so processes on
+// different machines can have the same configuration.
+func (n *Network) HostOn(site, name, ip string) *Host {
+	return &Host{n: n, name: name, site: site, machine: netip.MustParseAddr(ip)}
+}
+
+// resolve parses an IP address and port, as the host understands them.
+func (h *Host) resolve(address string) (netip.AddrPort, error) {
+	at, err := netip.ParseAddrPort(address)
+	ownMachine := at.Addr().IsUnspecified() || at.Addr() == netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	if h.machine.IsValid() && ownMachine {
+		at = netip.AddrPortFrom(h.machine, at.Port())
+	}
+	return at, err
+}
 
 func (h *Host) at(place string) bool { return place == Anywhere || place == h.name || place == h.site }
 
@@ -89,7 +106,7 @@ func opError(op string, at netip.AddrPort, err error) error {
 
 // DialContext connects to an IP address and port. It waits while the link is down.
 func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, error) {
-	to, err := netip.ParseAddrPort(address)
+	to, err := h.resolve(address)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: &net.DNSError{Err: "no such host", Name: address, IsNotFound: true}}
 	}
@@ -144,7 +161,7 @@ type listener struct {
 
 // Listen is net.Listen for an IP address and port.
 func (h *Host) Listen(_, address string) (net.Listener, error) {
-	at, err := netip.ParseAddrPort(address)
+	at, err := h.resolve(address)
 	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: "tcp", Err: err}
 	}

@@ -19,6 +19,7 @@ type Cluster struct {
 	o            ClusterOptions
 	hosts        []*simnet.Host // by broker id
 	crashed      map[int]bool   // the ids of the brokers that have crashed
+	offsetsTopic *offsetsTopic  // nil without ClusterOptions.OffsetsTopic
 	nextListener int            // the id of the broker that opens the next listener
 }
 
@@ -29,6 +30,8 @@ type ClusterOptions struct {
 	IP      string
 	Brokers int
 	Fake    []kfake.Opt
+	// OffsetsTopic gives the cluster a __consumer_offsets with each commit and tombstone, which kfake itself lacks.
+	OffsetsTopic bool
 }
 
 // Cluster starts a fake Kafka cluster, which is closed when w ends.
@@ -74,6 +77,10 @@ func (c *Cluster) start() {
 	listAborted(c.Cluster)
 	raiseShareStarts(c.Cluster)
 	c.w.hideAuthorizer(c.Cluster)
+	if c.o.OffsetsTopic {
+		c.offsetsTopic, err = newOffsetsTopic(c.Cluster)
+		require.NoError(c.w, err)
+	}
 }
 
 // Crash kills a broker at the worst moment: for the duration mute, the broker still carries out requests, but its responses are lost. Other

@@ -33,6 +33,15 @@ type Instance struct {
 // Serve starts an instance on a new host that is named after the instance's id. The instance appends its log to logFile, and is killed when
 // w ends.
 func (w *World) Serve(site, configFile, logFile string) (*Instance, error) {
+	return w.serve(func(id string) *simnet.Host { return w.Net.Host(site, id) }, configFile, logFile)
+}
+
+// ServeOn is like [World.Serve], but on the machine with the address ip. The file may then listen on 0.0.0.0 and 127.0.0.1.
+func (w *World) ServeOn(site, ip, configFile, logFile string) (*Instance, error) {
+	return w.serve(func(id string) *simnet.Host { return w.Net.HostOn(site, id, ip) }, configFile, logFile)
+}
+
+func (w *World) serve(newHost func(id string) *simnet.Host, configFile, logFile string) (*Instance, error) {
 	c, err := config.Load(configFile)
 	if err != nil {
 		return nil, err
@@ -42,7 +51,7 @@ func (w *World) Serve(site, configFile, logFile string) (*Instance, error) {
 		return nil, err
 	}
 	i := &Instance{
-		host:   w.Net.Host(site, c.Instance.ID),
+		host:   newHost(c.Instance.ID),
 		log:    log,
 		reload: make(chan os.Signal, 1),
 		ready:  make(chan struct{}),

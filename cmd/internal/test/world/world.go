@@ -13,6 +13,7 @@ import (
 	"io"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -29,6 +30,8 @@ type Options struct {
 	Main func(ctx context.Context, args []string, stdout, stderr io.Writer) int
 	// Label is attached to the simulation's goroutines, so that the trace of a panic shows which history was running.
 	Label string
+	// Tick is [bubble.Options.Tick].
+	Tick time.Duration
 }
 
 // World is the simulated environment of one test, in which fake Kafka clusters, Lockstep instances and clients run on a simulated network.
@@ -49,7 +52,7 @@ func Require(t testing.TB) {
 // then fails the test.
 func Run(t *testing.T, o Options, f func(*World)) {
 	t.Helper()
-	bubble.Run(t, bubble.Options{Net: o.Net, Label: o.Label}, func(t *bubble.T) { f(&World{T: t, main: o.Main}) })
+	bubble.Run(t, bubble.Options{Net: o.Net, Label: o.Label, Tick: o.Tick}, func(t *bubble.T) { f(&World{T: t, main: o.Main}) })
 }
 
 // Client returns a Kafka client that runs on the given host. The client is closed when w ends.
