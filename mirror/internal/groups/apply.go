@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 )
@@ -348,7 +349,9 @@ func (s *Sync) commit(ctx context.Context, j commitJob, x syncPass) {
 		j.g.err = failed.Error()
 		s.met.errors.WithLabelValues(s.met.mirror, errorCode(failed)).Inc()
 	}
-	if failed != nil && j.g.err != before {
+	// A copy that has just been deleted or created is unknown for a moment. If that lasts, the verdict reports the offset.
+	news := j.g.err != before && !errors.Is(failed, kerr.UnknownTopicOrPartition)
+	if failed != nil && news {
 		s.log.Warn("group offsets not committed on the destination", "group", j.g.name, "reason", commitReason(failed), "err", failed)
 	}
 }

@@ -73,6 +73,12 @@ func (p *Partition) failedOver() bool {
 	return p.lastSyncDone && p.reason == Stopped && p.bounds.FailedOver
 }
 
+// isReplacedBy reports whether b describes the copy of another topic with the partition's name.
+func (p *Partition) isReplacedBy(b Bounds) bool {
+	var unknown [16]byte
+	return p.bounds.TopicID != unknown && b.TopicID != unknown && p.bounds.TopicID != b.TopicID
+}
+
 // Update sets the current start and end of the partition's copy, and remembers any truncation since the last call. The parameter why is the
 // reason that the partition's groups can't be synced now, or 0 if they can. The parameter cycle is the number of the sync loop's current
 // iteration.

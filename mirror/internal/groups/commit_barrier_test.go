@@ -158,3 +158,29 @@ func TestR9PartitionOfAnotherInstance(t *testing.T) {
 }
 
 func (r *groupRig) put(n *ledger.Note) { require.NoError(r.t, r.s.putNotes(r.t.Context(), n)) }
+
+func TestTheWarningOfAnExemptPartitionEndsWithItsSubject(t *testing.T) {
+	for name, end := range map[string]func(*groupRig){
+		"the last group is deleted": func(r *groupRig) {
+			_, err := r.a.DeleteGroup(r.t.Context(), "g")
+			require.NoError(r.t, err)
+		},
+		"the partition is no longer mirrored": func(r *groupRig) { delete(r.reach, output) },
+	} {
+		bubble.Sub(t, name, func(t *bubble.T) {
+			r := newPipeline(t)
+			r.process(20)
+			r.reach[output] = CopyProgress{State: Rebuilding}
+			r.after(time.Second, 20)
+			require.Contains(t, r.warnings, "still catching up")
+
+			end(r)
+			for range 3 {
+				r.clock = r.clock.Add(time.Minute)
+				r.cycle()
+			}
+			r.s.updateHealth()
+			require.Empty(t, r.warnings)
+		})
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
 // SyncedUntil returns, for the verdict, the time up to which the source's commits have been copied to the destination.
@@ -94,6 +95,9 @@ func (s *Sync) mayHaveUncopied() bool {
 		if p.reason != NotReady || ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
+		if deletenote.IsHidden(s.o.Notes, p.Topic) {
+			continue // The source has deleted the topic, so its mirroring will never begin.
+		}
 		if p.lastSyncDone && len(s.plan.watched) > 0 {
 			// The partition is about to be mirrored again, and no commit has been read since its failover.
 			return true
@@ -124,6 +128,9 @@ func (s *Sync) findUnwritten() (why string, lost bool) {
 			e := &g.entries[i]
 			if !e.unwritten() {
 				continue
+			}
+			if deletenote.IsHidden(s.o.Notes, e.part.Topic) {
+				continue // The source has deleted the topic, so no failover brings a group to its copy.
 			}
 			if e.dst.At < 0 && e.wasSynced {
 				lost = true // The destination has had a copy of this offset, and has no offset now.

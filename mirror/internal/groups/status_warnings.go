@@ -107,14 +107,23 @@ func (s *Sync) coverageWarnings() (warnings []problem.Problem, denied bool) {
 // exemptBehind returns the partitions whose copies lag behind the source's last known high watermarks, but don't delay the copying of group
 // offsets. Normally any lagging partition delays it.
 func (s *Sync) exemptBehind() []partkey.Key {
-	if b := &s.barrier; len(b.exemptBehind) > 0 {
-		progress := s.copyProgress()
-		b.exemptBehind = slices.DeleteFunc(b.exemptBehind, func(k partkey.Key) bool {
-			end, known := b.ends[k]
-			return known && progress[k].Copied >= end.offset
-		})
+	b := &s.barrier
+	if len(b.exemptBehind) == 0 {
+		return nil
 	}
-	return s.barrier.exemptBehind
+	progress := s.copyProgress()
+	b.exemptBehind = slices.DeleteFunc(b.exemptBehind, func(k partkey.Key) bool {
+		r, mirrored := progress[k]
+		end, known := b.ends[k]
+		switch {
+		case !mirrored:
+			return true // The partition's topic is gone, so it would never catch up.
+		case !s.hasGroups.Load():
+			return true // No offset can be ahead. The high watermarks are not read without groups, so nothing else would end the warning.
+		}
+		return known && r.Copied >= end.offset
+	})
+	return b.exemptBehind
 }
 
 // updateHealth recomputes s.health and the warnings that status shows.

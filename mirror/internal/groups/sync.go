@@ -352,6 +352,10 @@ func (s *Sync) updatePartitions() (ready, truncated bool) {
 	}
 	resumed := partSet{}
 	for k, view := range views {
+		if old := s.find(k.Topic, k.Partition); old != nil && old.isReplacedBy(view.Bounds) {
+			// The copy was deleted and made anew since the last call. The old topic's offsets must not be committed for the new topic.
+			s.drop(old)
+		}
 		p := s.part(k)
 		wasFailedOver := p.lastSyncDone
 		if p.reason != view.Why {
