@@ -310,6 +310,9 @@ func (s *runningMirror) planACLs(ctx context.Context) (*aclPlan, error) {
 	d.NotUnderstood = n
 	all, n, theirs, err := s.sourceACLs(ctx)
 	d.NotUnderstood += n
+	if err == nil {
+		memory = s.withRevokedOriginals(memory, all, have)
+	}
 	remembered := s.o.ACLs.selectRules(acls.Remembered(memory), names, s.filter)
 	var want, kept []ledger.ACL
 	switch {

@@ -211,6 +211,17 @@ func Remembered(memory []ledger.ACL) (rules []ledger.ACL) {
 	return rules
 }
 
+// WithRevokedOriginals returns memory with each ACL of the destination that the opposite mirror has copied to the source, and that the
+// source no longer has. These count as added by Lockstep. theirs is the opposite mirror's [Plan].Memory.
+func WithRevokedOriginals(memory, theirs, atSource, atDestination []ledger.ACL) []ledger.ACL {
+	exists := Set(atDestination)
+	revoked := slices.DeleteFunc(Without(theirs, atSource), func(r ledger.ACL) bool {
+		copied := r.Added && r.Wanted
+		return !copied || !exists[withoutFlags(r)]
+	})
+	return slices.Concat(Without(memory, revoked), revoked)
+}
+
 // Set returns the ACLs as a set, with the ledger's flags Wanted and Added cleared.
 func Set(rules []ledger.ACL) map[ledger.ACL]bool {
 	set := map[ledger.ACL]bool{}
