@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -16,7 +17,8 @@ import (
 type HiddenPartition struct {
 	physical partitionLog
 	// Log says which of the broker's batches clients could read before the topic was hidden.
-	Log *epoch.Log
+	Log     *epoch.Log
+	unbegun bool // the ledger doesn't describe the log
 }
 
 // HiddenPartitionOf returns a partition of a hidden copy, as the ledger describes it now. cl must connect to the brokers, not to a proxy.
@@ -25,9 +27,10 @@ func HiddenPartitionOf(cl *kgo.Client, v *ledger.View, topic string, partition i
 	switch p := v.Partition(topic, partition); {
 	case p != nil && p.Err != nil:
 		return h, fmt.Errorf("%s: %w", h.physical, p.Err)
-	case p == nil || p.Record == nil:
-		// The topic was deleted right after a switch, before the mirror back had taken this partition over. So clients wrote all of it.
+	case p == nil || p.Record == nil || p.Log.Open() == nil:
+		// The topic was deleted before its copying had begun. Right after a switch, the log has what clients wrote. Otherwise it is empty.
 		h.Log = epoch.Adopt(nil, 0)
+		h.unbegun = true
 	default:
 		h.Log = p.Log
 	}
@@ -37,8 +40,10 @@ func HiddenPartitionOf(cl *kgo.Client, v *ledger.View, topic string, partition i
 // EachBatch calls f for the committed records that clients could read, from the given offset on. The batches have the offsets and leader
 // epochs that clients saw, and are valid only during the call.
 func (h HiddenPartition) EachBatch(ctx context.Context, from int64, f func(protocol.Batch) error) error {
-	if h.Log.Open() == nil {
-		return nil // Copying had not begun.
+	if h.unbegun {
+		if _, _, err := ask.Leader(ctx, h.physical.cl, h.physical.topic, h.physical.partition); ask.Absent(err) {
+			return nil // The partition was new, and had not been added to the copy yet.
+		}
 	}
 	start, end, err := h.physical.bounds(ctx)
 	if err != nil {
