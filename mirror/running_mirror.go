@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -78,7 +79,11 @@ func (s *runningMirror) run(ctx context.Context) error {
 		for ctx.Err() == nil {
 			var again <-chan time.Time
 			if err := errors.Join(s.topics.FailOverExcluded(ctx), s.handOver(ctx), s.reconcile(ctx)); err != nil && ctx.Err() == nil {
-				s.log.Warn("partitions could not be started", "err", err)
+				level := slog.LevelWarn
+				if errors.Is(err, kerr.UnknownTopicOrPartition) {
+					level = slog.LevelDebug // A copy has just been deleted, to make way for a new topic of its name.
+				}
+				s.log.Log(ctx, level, "partitions could not be started", "err", err)
 				again = time.After(s.o.RetryMin)
 			}
 			select {

@@ -216,6 +216,9 @@ func (m *Manager) GroupSums(mirror string) []judged.Group {
 // findings returns the mirror's failed topics and its warnings.
 func (s *runningMirror) findings() (out judged.Findings) {
 	for _, t := range s.topics.Failed() {
+		if s.topics.AwaitsArchive(t.Topic) {
+			continue // Nothing has failed. Until the old copy has made way, the verdict counts the topic among those that are not copied.
+		}
 		if t.State == TopicFailed && !ledger.IsDrillTopic(t.Topic) && deletenote.Orphan(s.m.opts.View, t.Topic) == nil {
 			out.Add("topic", t.Topic,
 				t.Trouble(s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster != s.m.opts.View.ClientLocation(s.wholeMirror().o.Name).OnThisCluster))

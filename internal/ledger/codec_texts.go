@@ -101,6 +101,12 @@ const recordsLostPhrase = "the source has lost many records at once"
 // sets [FailureCauses.LostRecords].
 func RecordsLost(detail string) string { return recordsLostPhrase + ": " + detail }
 
+const deletionFollowedPhrase = "topics.undo_for follows the deletion"
+
+// DeletionFollowed returns the text for a [PartitionState.Error] that says that the source's topic is gone, and that Lockstep deals with
+// the copy by itself. Decoding that text sets [FailureCauses.DeletionFollowed].
+func DeletionFollowed(failure string) string { return failure + " (" + deletionFollowedPhrase + ")" }
+
 // decodeCauses derives a partition's [FailureCauses] from its stored error texts. A known phrase may stand anywhere in a partition's error,
 // because errors are wrapped before they are stored in the ledger.
 func decodeCauses(failure string, left *Left) FailureCauses {
@@ -108,5 +114,7 @@ func decodeCauses(failure string, left *Left) FailureCauses {
 		LostRecords: strings.Contains(failure, recordsLostPhrase),
 		OwnRecords:  strings.Contains(failure, epoch.OwnRecords),
 		LeftFailed:  left != nil && strings.HasPrefix(left.Why, wasFailedPrefix),
+
+		DeletionFollowed: strings.Contains(failure, deletionFollowedPhrase),
 	}
 }

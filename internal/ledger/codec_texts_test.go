@@ -173,6 +173,7 @@ func TestARecordsCausesComeFromItsTexts(t *testing.T) {
 		want         FailureCauses
 	}{
 		{"", "", FailureCauses{}},
+		{"topic_deleted: gone (topics.undo_for follows the deletion)", "", FailureCauses{DeletionFollowed: true}},
 		{"source: TLS", "the source did not answer: it was FAILED: x", FailureCauses{}},
 		{RecordsLost("x") + ". They are kept here", "", FailureCauses{LostRecords: true}},
 		{"align: " + RecordsLost("x"), "", FailureCauses{LostRecords: true}},

@@ -123,7 +123,9 @@ type FailureCauses struct {
 	LostRecords bool
 	// OwnRecords is set if LOG_ALIGNMENT would have to hide records that clients wrote to this cluster, and no operator has allowed that.
 	OwnRecords bool
-	LeftFailed bool // LeftFailed is set if the latest failover could not catch up, because the partition was FAILED.
+	// DeletionFollowed is set if the source has deleted the topic, and Lockstep is about to hide the copy or to remove it.
+	DeletionFollowed bool
+	LeftFailed       bool // LeftFailed is set if the latest failover could not catch up, because the partition was FAILED.
 }
 
 // Truncation is the range of offsets [From, End) that a failback has hidden from clients at the end of a partition's log. The range may be

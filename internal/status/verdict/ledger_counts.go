@@ -260,6 +260,11 @@ func (c *LedgerCounts) diagnose(e PartitionFacts) problem.Problem {
 		}
 	case r.State == epoch.StateFailed && r.Causes.LostRecords:
 		t = lostRecords(r.Error, c.Name)
+	case r.State == epoch.StateFailed && r.Causes.DeletionFollowed:
+		// The partition notices a deletion a moment before the copy is hidden, and its entry stays a moment longer than the copy.
+		t.Kind = KindTopicDeleted
+		t.Title = "of a deleted topic"
+		t.Cause = "the source has deleted the topic, and Lockstep is about to hide or remove the copy"
 	case r.State == epoch.StateFailed:
 		t.Kind = KindFailed
 		t.Title = "FAILED"

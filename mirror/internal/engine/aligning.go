@@ -394,7 +394,9 @@ func (p *aligning) truncateLog(
 		truncation.From = step.T
 		truncation.End = step.T
 	}
-	if step.Live {
+	// The ledger doesn't know of records that retention or a client has deleted at the brokers. If none is left, nothing is hidden.
+	hidesRecords := step.Live && p.brokerStart < end
+	if hidesRecords {
 		truncation.From = o.VStart
 		if anew {
 			truncation.From = al.Local.VStart
@@ -437,7 +439,7 @@ func (p *aligning) truncateLog(
 	if err != nil {
 		return err
 	}
-	if step.Live && truncation.End > truncation.Same {
+	if hidesRecords && truncation.End > truncation.Same {
 		// The truncation has hidden diverged records, so warn the operator. Only records from the offset truncation.Same on count. Both
 		// clusters have the records below it, which will be mirrored again.
 		p.slog.Warn("records here that the source does not have are hidden: lockstep diverged lists and exports them",
@@ -445,6 +447,7 @@ func (p *aligning) truncateLog(
 	}
 
 	p.mu.Lock()
+	p.sharedBelow = min(al.Local.VEnd, step.Pair.LMO)
 	p.pipe.Advance(pipeline.Done{TruncatedAt: &t.Position, Settled: true, Recopy: true, TxnBuffer: pipeline.DropAllTxnBuffers})
 	p.shared.Forget(0)
 	p.pending = &resumePoint{dst: dst, t: t}

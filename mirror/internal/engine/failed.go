@@ -7,6 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -75,9 +76,13 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 		prev = p.rec.Previous
 	}
 	p.mu.Unlock()
-	if topicGone := f.Kind == fault.Deleted || f.Kind == fault.Recreated; topicGone && p.eng.HidesDeleted {
+	text := f.Error()
+	// A partition that is still being aligned may fail in other ways when the source has a new topic of its name.
+	topicGone := f.Kind == fault.Deleted || f.Kind == fault.Recreated || deletenote.IsHidden(p.eng.store, p.topic)
+	if topicGone && p.eng.HidesDeleted {
 		// That is ordinary, and needs no operator. If it is not, the sync of the topics warns of it.
 		p.slog.Info("mirroring ends, because the topic was deleted", "reason", f.Kind)
+		text = ledger.DeletionFollowed(text)
 	} else {
 		p.met.countFailure(f.Kind)
 		p.slog.Error("FAILED", "reason", f.Kind, "err", f.Cause, "retries", retries)
@@ -85,7 +90,7 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	err = p.putOnLatest(ctx, func(r *ledger.PartitionState) {
 		r.State = epoch.StateFailed
 		r.Previous = prev
-		r.Error = f.Error()
+		r.Error = text
 		r.Retries = retries
 	})
 	if err != nil && !errors.Is(err, ledger.ErrFenced) && ctx.Err() == nil {

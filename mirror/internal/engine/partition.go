@@ -15,6 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -73,6 +74,9 @@ type Partition struct {
 
 	addedAt   time.Time // when the partition was added to this engine
 	alignedAt time.Time // when this process last aligned the log; zero if it never has
+	// sharedBelow is the offset below which both clusters had the same log at that alignment. Mirroring may resume at a lower offset, for
+	// example in front of an aborted transaction.
+	sharedBelow int64
 	// tailKnown says that this instance has found the end of the log, and that the pipeline has tracked the end since.
 	tailKnown bool
 	lastTS    int64 // the largest timestamp of the last visible batch in ms, or -1
@@ -194,7 +198,8 @@ func (p *Partition) run(ctx context.Context) {
 			try := failed.add(fault.Code(err))
 			d := fault.Pause(try, fault.PauseMin, fault.PauseMax)
 			level := slog.LevelDebug
-			if try%10 == 5 { // warn only after several tries, because a new topic briefly has no leader
+			// A new topic briefly has no leader, so only several tries are worth a warning. A deleted topic will never have one.
+			if try%10 == 5 && !deletenote.IsHidden(p.eng.store, p.topic) {
 				level = slog.LevelWarn
 			}
 			p.slog.Log(ctx, level, "will try again", "err", err, "cause", fault.Code(err), "in", d)

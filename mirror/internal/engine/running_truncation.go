@@ -220,6 +220,12 @@ func (p *running) recoverIfPending(a *pipeline.EndCheck, r recoveryRequest) erro
 
 // reportGap counts and logs a range of source offsets that retention removed before they were mirrored.
 func (p *running) reportGap(from, to int64) {
+	p.mu.Lock()
+	from = max(from, p.sharedBelow)
+	p.mu.Unlock()
+	if from >= to {
+		return // This cluster had these offsets before the failback, so the mirror has missed nothing.
+	}
 	if p.deletesOnPurpose() {
 		// Nobody misses these records, and the copy would have deleted them too.
 		p.slog.Debug("a client deleted records on the source before they were mirrored", "from", from, "to", to)

@@ -28,6 +28,9 @@ func (s *Syncer) mustHide(l topicLedgerState, f deletenote.Deletion) bool {
 	return !f.WasHidden(s.local.View)
 }
 
+// AwaitsArchive reports whether a topic that the source has created again only waits for the hidden copy to make way.
+func (s *Syncer) AwaitsArchive(topic string) bool { return errors.Is(s.Err(topic), errArchiving) }
+
 // hidesCopy reports whether the copy of a topic that the source has deleted is hidden, or is expected to be. Another instance may have yet
 // to store the deletion in the ledger.
 func (s *Syncer) hidesCopy(l topicLedgerState) bool {

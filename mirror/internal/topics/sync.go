@@ -418,6 +418,11 @@ func (s *Syncer) reportError(name string, old, now *Topic) {
 	reason := Reason(now.Err)
 	expected := IsExpectedRefusal(now.Err) || errors.Is(now.Err, errArchiving)
 	switch {
+	case errors.Is(now.Err, context.Canceled):
+		// The mirror is shutting down, and nothing is wrong with the topic.
+	case errors.Is(now.Err, kerr.UnknownTopicOrPartition):
+		// Somebody has deleted the topic during the sync, and the next sync finds that out.
+		s.log.Info("topic has vanished during its sync", "topic", name, "err", now.Err)
 	case now.Err != nil && before != nil && before.Error() == now.Err.Error():
 	case reason == fault.Loop:
 		// fault.Loop means that the topic is already mirrored in the opposite direction. With two sites, that is normal and can apply to
