@@ -16,6 +16,8 @@ func TestFreshHistories(t *testing.T) { twins(t).RunFresh(t, 200) }
 
 func TestFreshHistoriesAtTwoSites(t *testing.T) { twin.AtTwoSites(twins(t)).RunFresh(t, 100) }
 
+func TestFreshLives(t *testing.T) { lives(t).RunFresh(t, 100) }
+
 func TestFreshEstates(t *testing.T) { estates(t).RunFresh(t, 50) }
 
 // A saved history may settle to reach the state that it is about, but not to keep away from a race. So it must pass without that too.

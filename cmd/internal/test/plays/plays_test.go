@@ -27,6 +27,8 @@ func simulation(t *testing.T) plot.Series {
 
 func twins(t *testing.T) plot.Series { return twin.InWorld(t, cli.Execute, twin.FromEnv(t)) }
 
+func lives(t *testing.T) plot.Series { return twin.Lives(t, cli.Execute, 2000) }
+
 func estates(t *testing.T) plot.Series {
 	world.Require(t)
 	return estate.Series(cli.Execute)

@@ -27,6 +27,9 @@
 //   - TWIN_COMMIT: a commit whose binary the tests in real time run instead of the current code
 //   - TWIN_CONFIG: the only topic config that is compared, for a commit that changes other configs
 //
+// A life is a history of another kind, in which a standby goes through ordinary events without an operator ([Lives]). It runs only in
+// virtual time. Its variables begin with LIFE_, and LIFE_EVENTS takes the place of TWIN_STEPS.
+//
 // If LOCKSTEP_KEEP_LOGS names a folder, the files of failed histories are kept in that folder.
 //
 // The files:
@@ -41,4 +44,10 @@
 //   - operator.go, switch.go: the simulated operator, who follows advice and runs switches
 //   - waves.go, cross_cluster.go: the waves, and requests about topics and groups of the other cluster
 //   - back.go, loss.go: the checks of a switch back without Lockstep at the old cluster, and the checks after a lost source
+//   - life.go, life_series.go, life_generate.go: a life's state and its list of steps, the way to run lives, and their generator
+//   - life_sites.go: the installation of a life
+//   - life_clients.go, life_rights.go, life_brokers.go, life_machines.go, life_switch.go: a life's events
+//   - life_verdict.go, life_logs.go, life_compare.go: the checks of the verdicts, of the logs, and of what the clusters have
+//   - life_deleted.go, life_disasters.go, life_weight.go, life_announced.go: the checks of deleted topics, of a lost or wiped source, of
+//     growth, and of certificates and ports
 package twin

@@ -1,14 +1,15 @@
 package twin
 
 import (
+	"cmp"
 	"context"
-	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 )
 
 // producer is the identity under which a test client writes: the producer id and epoch from InitProducerId, and the transactional id if
@@ -28,32 +29,29 @@ type batchSpec struct {
 	partition int32
 	label     string
 	n         int
-	time      int64 // the first record's timestamp, in milliseconds
-	offset    int64 // the offset that the first record must get, or -1 for any
+	time      int64  // the first record's timestamp, in milliseconds
+	offset    int64  // the offset that the first record must get, or -1 for any
+	writer    string // the transactional id for a transaction; by default, each batch has its own
 }
 
 func (r batchSpec) value(i int) string { return fmt.Sprintf("%s.%d", r.label, i) }
 
 func (r batchSpec) batch(p *producer, sequence int32) []byte {
 	b := kmsg.RecordBatch{
-		PartitionLeaderEpoch: -1, Magic: 2, LastOffsetDelta: int32(r.n - 1), NumRecords: int32(r.n),
-		FirstTimestamp: r.time, MaxTimestamp: r.time + int64(r.n-1), ProducerID: p.id, ProducerEpoch: p.epoch, FirstSequence: sequence,
+		PartitionLeaderEpoch: -1,
+		FirstTimestamp:       r.time, MaxTimestamp: r.time + int64(r.n-1), ProducerID: p.id, ProducerEpoch: p.epoch, FirstSequence: sequence,
 	}
 	if p.transaction != nil {
 		b.Attributes = 0x10
 	}
+	var records []kmsg.Record
 	for i := range r.n {
-		one := kmsg.Record{
-			TimestampDelta64: int64(i), OffsetDelta: int32(i), Key: []byte("key " + r.value(i)), Value: []byte(r.value(i)),
+		records = append(records, kmsg.Record{
+			TimestampDelta64: int64(i), Key: []byte("key " + r.value(i)), Value: []byte(r.value(i)),
 			Headers: []kmsg.Header{{Key: "from", Value: []byte(r.label)}},
-		}
-		one.Length = int32(len(one.AppendTo(nil)) - 1)
-		b.Records = one.AppendTo(b.Records)
+		})
 	}
-	raw := b.AppendTo(nil)
-	binary.BigEndian.PutUint32(raw[8:], uint32(len(raw)-12))
-	binary.BigEndian.PutUint32(raw[17:], crc32.Checksum(raw[21:], crc32.MakeTable(crc32.Castagnoli)))
-	return raw
+	return world.EncodeBatch(&b, records...)
 }
 
 func (r batchSpec) request(id [16]byte, p *producer, batch []byte) *kmsg.ProduceRequest {
@@ -140,7 +138,7 @@ func transact(r batchSpec, commit bool) action {
 		if err != nil {
 			return err
 		}
-		name := "writer of " + r.label
+		name := cmp.Or(r.writer, "writer of "+r.label)
 		if err := c.awaitCoordinator(ctx, 1, name); err != nil {
 			return err
 		}
