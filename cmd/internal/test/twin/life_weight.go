@@ -73,7 +73,7 @@ func (l *life) weigh(ctx context.Context, s plot.Step) error {
 func noise(first int) int { return lastingItems + first/4 }
 
 // passingNames matches the names of the topics, groups and clients that come and go.
-func passingNames() *regexp.Regexp { return regexp.MustCompile(`\b(?:t|g|visitor|step)\d+\b`) }
+func passingNames() *regexp.Regexp { return regexp.MustCompile(`\b(?:t|g|visitor)\d+\b`) }
 
 // clearClusters moves the clients to the primary, and deletes all topics and groups that don't last.
 func (l *life) clearClusters(ctx context.Context, s plot.Step) error {
@@ -168,7 +168,6 @@ func (l *life) scrape(ctx context.Context, at *site) (string, error) {
 }
 
 func (l *life) weighClusters(ctx context.Context, w weight) error {
-	names := passingNames()
 	for _, at := range l.both() {
 		topics, err := at.topics(ctx)
 		if err != nil {
@@ -176,10 +175,12 @@ func (l *life) weighClusters(ctx context.Context, w weight) error {
 		}
 		w["topics at "+at.name] = len(topics)
 		for key, value := range ledgerEntries(at) {
-			kind := entryKind(key) + " at " + at.name
-			w["keys of "+kind]++
-			w["names that are gone in "+kind] += len(names.FindAllString(key+" "+value, -1))
-			if entryKind(key) != "needs" { // That note fills up with the versions of APIs that each front happens to see.
+			kind := entryKind(key)
+			w["keys of "+kind+" at "+at.name]++
+			if kind == "needs" {
+				// The note also fills up with the APIs that each front happens to see, and with a few examples of clients for each.
+				w["needs with a name at "+at.name] += strings.Count(value, `"name":`)
+			} else {
 				w["bytes of the ledger at "+at.name] += len(key) + len(value)
 			}
 		}
