@@ -37,6 +37,8 @@ type life struct {
 
 	// due is the time from which the verdict must be ready, given the events so far.
 	due time.Time
+	// replacedDue is that time for the last replaced instance, whose absence shows only when its lease has ended.
+	replacedDue time.Time
 	// changedAt is the time of the last step that was no check. readAt is when the verdicts were last read.
 	changedAt, readAt time.Time
 	// settled is the plain cluster at the last time at which the copy was found complete.

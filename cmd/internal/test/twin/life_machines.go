@@ -20,6 +20,7 @@ func (l *life) kill(ctx context.Context, s plot.Step) error {
 func (l *life) replace(ctx context.Context, s plot.Step) error {
 	return l.startAgain(ctx, s, afterReplacement, func(at *site) error {
 		at.replaced++
+		l.replacedDue = time.Now().Add(afterReplacement)
 		return l.crash(at)
 	})
 }

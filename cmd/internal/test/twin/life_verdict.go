@@ -148,7 +148,8 @@ func (l *life) look(ctx context.Context, _ plot.Step) error {
 		}
 	}
 	l.lookedAt = time.Now()
-	l.due = l.lookedAt // All events have been followed, so none of them excuses a later delay.
+	// All other events have been followed, so none of them excuses a later delay.
+	l.due = slices.MaxFunc([]time.Time{l.lookedAt, l.replacedDue}, time.Time.Compare)
 	l.committedSinceLook = map[string]bool{}
 	var err error
 	l.settled, err = l.checkFront(ctx, "after a look")
