@@ -15,7 +15,7 @@ import (
 const (
 	day = 24 * time.Hour
 	// stepPatience limits each step, apart from the time that the step sleeps.
-	stepPatience = 10 * time.Minute
+	stepPatience = 30 * time.Minute
 	// lastingItems is the number of topics, ACLs and quotas that no step deletes. Without them, a single deletion could be most of what the
 	// source has, which is a disaster and no ordinary event.
 	lastingItems = 4

@@ -22,8 +22,12 @@ import (
 // weight holds the sizes of what could grow in an installation, by what is counted.
 type weight map[string]int
 
-// tidyTime is how long Lockstep gets to remove what has ended.
-const tidyTime = 3 * time.Minute
+const (
+	// tidyTime is how long Lockstep gets to remove what has ended.
+	tidyTime = 3 * time.Minute
+	// tidyReplaced is that time for the notes of a replaced instance, which another one must have seen unchanged for a quarter of an hour.
+	tidyReplaced = 17 * time.Minute
+)
 
 // weigh brings the clusters back to what lasts, and measures the installation. It must not have grown since the first measurement.
 //
@@ -32,7 +36,11 @@ func (l *life) weigh(ctx context.Context, s plot.Step) error {
 	if err := l.clearClusters(ctx, s); err != nil {
 		return err
 	}
-	if err := l.watchUntil(ctx, time.Now().Add(tidyTime)); err != nil {
+	tidy := tidyTime
+	if !l.replacedDue.IsZero() {
+		tidy = tidyReplaced
+	}
+	if err := l.watchUntil(ctx, time.Now().Add(tidy)); err != nil {
 		return err
 	}
 	w := weight{}
