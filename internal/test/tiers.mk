@@ -40,5 +40,5 @@ area.docs      := ./cmd/internal/test/docs ./internal/gen/...
 # That is no build tag, because the parts of a package share their helpers. Split a part that takes more than 20 minutes.
 FILE_PARTS := $(sort $(shell grep -rh --include='*_test.go' '^//test:part ' $(sources) | cut -d ' ' -f 2))
 # These parts have their own targets.
-OTHER_PARTS := stories race sim sim-sites twin life schedules histories fuzz install
+OTHER_PARTS := stories race sim sim-sites twin lives schedules histories fuzz install
 PARTS := $(FILE_PARTS) $(OTHER_PARTS)
