@@ -139,6 +139,8 @@ func (w *emptiedDetector) wasEmptied(ctx context.Context, topic string) (bool, e
 type visibleRange struct {
 	partition  int32
 	start, end int64
+	// native is the partition's log if clients wrote its last records. Only the broker knows where such a log ends.
+	native *epoch.Log
 }
 
 // visibleRanges returns, by topic, the mirror's partitions that have records, whichever instance owns them. It leaves out topics whose
@@ -174,13 +176,45 @@ func (w *emptiedDetector) visibleRanges() map[string][]visibleRange {
 		}
 		if o := e.Record.Log.Open(); o != nil { // A failover or a LOG_ALIGNMENT may have set a newer end than the two values above.
 			r.end = max(r.end, o.VStart)
+			if o.Kind == epoch.Native {
+				r.native = &e.Record.Log
+			}
 		}
-		if r.end > r.start {
+		if r.end > r.start || r.native != nil {
 			out[e.Topic] = append(out[e.Topic], r)
 		}
 	})
 	maps.DeleteFunc(out, func(topic string, _ []visibleRange) bool { return s.deletesOnPurpose(topic) })
 	return out
+}
+
+// addNativeEnds sets the end of each range whose last records were written by clients, and removes the ranges that turn out to be empty.
+// Without those records, a topic whose older records have expired would seem to have nothing left on the source.
+func (w *emptiedDetector) addNativeEnds(ctx context.Context, visible map[string][]visibleRange) error {
+	var names []string
+	for topic, parts := range visible {
+		if slices.ContainsFunc(parts, func(r visibleRange) bool { return r.native != nil }) {
+			names = append(names, topic)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	ends, _ := ask.Offsets(ctx, w.s.m.client, logread.HighWatermark, names...)
+	if err := ends.ErrExceptRetriable(); err != nil {
+		return fmt.Errorf("ask the destination for its log ends: %w", err)
+	}
+	for _, topic := range names {
+		parts := visible[topic]
+		for i, r := range parts {
+			if end := ends.Of(topic, r.partition); r.native != nil && end.Err == nil {
+				parts[i].end = max(r.end, r.native.NativeEnd(end.Offset))
+			}
+		}
+		visible[topic] = slices.DeleteFunc(parts, func(r visibleRange) bool { return r.end <= r.start })
+	}
+	maps.DeleteFunc(visible, func(_ string, parts []visibleRange) bool { return len(parts) == 0 })
+	return nil
 }
 
 // hasMirrorCommand reports whether a partition's newest command asks for MIRRORING.
@@ -198,6 +232,9 @@ func (w *emptiedDetector) findEmptied(ctx context.Context) (map[string]bool, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, emptiedTimeout)
 	defer cancel()
+	if err := w.addNativeEnds(ctx, visible); err != nil || len(visible) < 2 {
+		return nil, err
+	}
 	starts, _ := ask.Offsets(ctx, w.s.client, logread.Start, sortedKeys(visible)...)
 	if err := starts.ErrExceptRetriable(); err != nil && len(starts.Topics()) == 0 {
 		// This is an error only if the source has returned no log start at all. Otherwise a partition without a response counts as not

@@ -158,7 +158,8 @@ func (s *runningMirror) sample(own []*ledger.Partition, rest judged.IdlePartitio
 	for i, e := range own {
 		if e.Topic != topic {
 			topic = e.Topic
-			unselected = s.topics.Unselected(e.Record) || deletenote.Orphan(s.m.opts.View, e.Topic) != nil
+			view := s.m.opts.View
+			unselected = s.topics.Unselected(e.Record) || deletenote.Orphan(view, topic) != nil || deletenote.Of(view, topic).Followed(view)
 		}
 		r, omits := &x.Partitions[i], false
 		*r = judged.Reading{Entry: e, Unselected: unselected, Taken: now, Records: -1, Bytes: -1, Rate: -1}

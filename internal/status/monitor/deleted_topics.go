@@ -28,6 +28,8 @@ func (m *Monitor) addDeletedTopics(byMirror map[string]*verdict.LedgerCounts) ma
 			orphans[f.Topic] = true
 			c.Replaced = c.Replaced || f.Recreated
 			c.Findings.Add("topic", f.Topic, verdict.DeletedOnSource(f, c.Name))
+		case f.Followed(m.o.View):
+			orphans[f.Topic] = true
 		case f.CopyMissing(m.o.View):
 			c.Findings.Add("topic", f.Topic, verdict.DeletedOnDestination(f))
 		}

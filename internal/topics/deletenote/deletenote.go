@@ -169,6 +169,16 @@ func Orphan(v *ledger.View, topic string) *Deletion {
 	return nil
 }
 
+// Followed reports whether Lockstep has deleted a copy because the source had deleted the topic, and has yet to remove the copy's ledger
+// entries. Those entries are no problem. f may be nil.
+func (f *Deletion) Followed(v *ledger.View) bool {
+	if !f.CopyGone() || f.Cause != Dropped {
+		return false
+	}
+	c := CopyOf(v, f.Topic)
+	return c.Begun && c.Here == f.LocalID && c.Source == f.SourceID
+}
+
 // CopyMissing reports whether somebody deleted the copy while it was being mirrored, and no new copy has begun.
 func (f *Deletion) CopyMissing(v *ledger.View) bool {
 	return f.Cause == Lost && (f.Step == Ending || !v.HasTopic(f.Topic))

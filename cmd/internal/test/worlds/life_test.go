@@ -364,3 +364,23 @@ func TestAnEarlierDeletionExplainsNoLaterLoss(t *testing.T) {
 		}
 	})
 }
+
+// The former primary's ledger knows neither which records have expired since the clients came back, nor which they have written.
+func TestRecordsThatExpiredOnBothClustersAreNoLossAtASwitch(t *testing.T) {
+	topics := []string{"a", "b", "c"}
+	runLife(t, func(l life) { l.fill(3*day, 20, topics...) }, func(l life) {
+		l.switchTo(primary, standby)
+		l.switchTo(standby, primary)
+		for _, topic := range topics {
+			l.put(l.client(primary), topic, "new")
+		}
+		l.retain(l.atFront(), day, topics...)
+		time.Sleep(5 * time.Second)
+		l.clusters[primary].ApplyRetention()
+		time.Sleep(time.Minute)
+
+		l.switchTo(primary, standby)
+		time.Sleep(10 * time.Second)
+		l.staysReady(10 * time.Second)
+	})
+}
