@@ -148,6 +148,7 @@ func (s *runningMirror) sample(own []*ledger.Partition, rest judged.IdlePartitio
 	}
 	x.Away, x.Alive = s.reachability.cause()
 	x.Empty = s.hasNoTopics()
+	x.HidesDeleted = s.o.UndoFor > 0
 	if s.groups != nil {
 		x.Groups = s.groups.SyncedUntil()
 		for _, t := range s.groups.Troubles() {

@@ -106,6 +106,7 @@ type Sample struct {
 	Vouched                       IdlePartitions // the idle partitions, which are not in Partitions
 	Findings                      Findings       // problems of whole topics and of the mirror
 	Empty                         bool           // the source has listed its topics, and none of them can be mirrored
+	HidesDeleted                  bool           // topics.undo_for is set
 	Coverage                      Coverage
 	// the number of partitions on the source, for each selected topic that is not fully mirrored yet
 	Uncopied map[string]int32

@@ -20,6 +20,16 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) problem.Pr
 	loss := now.Sub(r.Safe)
 	fetches := now.Sub(r.Fetched) <= s.Quiet
 	switch {
+	case r.Unlisted && s.HidesDeleted:
+		// A sync finds a topic missing a moment before its copy is hidden. Advising a failover would bring a deleted topic back.
+		return problem.Problem{
+			Kind:    KindTopicDeleted,
+			Blocks:  true,
+			Title:   "missing on the source",
+			Cause:   "the source topic is gone, and Lockstep hides its copy as soon as all brokers confirm the deletion",
+			Remedy:  "If this lasts, Lockstep's user may no longer describe the topic: give the right back.",
+			Command: problem.Run("check"),
+		}
 	case r.Unlisted:
 		return problem.Problem{
 			Kind:    KindTopicFailed,

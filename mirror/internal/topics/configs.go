@@ -74,18 +74,18 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 		Destination: topicrules.Destination{Defaults: known, Set: view.TopicConfigs(name)},
 		Replicas:    topicrules.Replicas{Source: topicadmin.Replicas(t.Source.Partitions), Configured: s.o.Replicas > 0},
 	}
-	var note *confignote.Topic
-	if began {
-		// Read the source's configs from the ledger only if copying has begun. Before that, any stored configs belong to an earlier topic
-		// with this name.
-		note, _ = confignote.TopicNote.Get(view, name) // An unreadable note is rewritten from the source's configs.
-	}
+	note, _ := confignote.TopicNote.Get(view, name) // An unreadable note is rewritten from the source's configs.
 	if s.configsOutdated(ctx, name, note, src) {
 		s.RequestSync()
 		if t.Dest == nil {
 			return ErrPending
 		}
 		return nil
+	}
+	if !began {
+		// Before copying has begun, the stored configs may belong to an earlier topic with this name. They have only served to notice that
+		// another instance has seen newer configs, which this one must not take back.
+		note = nil
 	}
 
 	plan := func(now topicrules.Configs, replicas int) (_ topicrules.Plan, err error) {

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -21,6 +22,22 @@ func TestARepeatedValueWasNotTakenBack(t *testing.T) {
 			topicrules.Plan{Alter: compact, Set: compact}, compact)
 		require.Equal(t, contested, f.contested(), now)
 	}
+}
+
+func TestAnOlderListOfConfigsDoesNotUndoANewerOneBeforeCopyingBegins(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		other := r.local.NewSyncer(r.o, standIn{r}, standIn{r})
+		older := r.looked()
+		_, err := r.src.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("9000000000")}}, "t")
+		require.NoError(t, err)
+		r.synced()
+
+		require.NoError(t, other.sync(t.Context(), older))
+		configs, err := topicadmin.Configs(t.Context(), r.dst, "t")
+		require.NoError(t, err)
+		require.Equal(t, "9000000000", configs["t"]["retention.ms"].Value)
+	})
 }
 
 func TestAnotherInstancesChangeWasNotTakenBack(t *testing.T) {
