@@ -40,6 +40,22 @@ func TestAnOlderListOfConfigsDoesNotUndoANewerOneBeforeCopyingBegins(t *testing.
 	})
 }
 
+func TestPartitionsThatAnotherInstanceHasAddedAreNoFailure(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		other := r.local.NewSyncer(r.o, standIn{r}, standIn{r})
+		r.begun()
+		older := r.looked()
+		_, err := r.src.UpdatePartitions(t.Context(), 2, "t")
+		require.NoError(t, err)
+		r.synced()
+
+		require.NoError(t, other.sync(t.Context(), older))
+		require.True(t, other.Pending())
+		require.Empty(t, other.Failed())
+	})
+}
+
 func TestAnotherInstancesChangeWasNotTakenBack(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, kfake.SeedTopics(1, "t"))

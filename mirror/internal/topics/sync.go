@@ -241,6 +241,10 @@ func (s *Syncer) syncTopic(
 	if err != nil {
 		return err
 	}
+	if s.grewSinceListed(ctx, t, have) {
+		s.RequestSync()
+		return ErrPending
+	}
 	l := ledgerStateOf(s.local.View, name)
 	if err := l.note.Err(); err != nil && !l.Begun {
 		// The unreadable deletion note might say that clients have deleted the topic on this cluster, so copying must not begin.
@@ -303,6 +307,17 @@ func (s *Syncer) syncTopic(
 		return cmp.Or(s.dropUncopied(ctx, name, ledger.ID(t.Source.ID)), ErrPending)
 	}
 	return err
+}
+
+// grewSinceListed reports whether the destination's topic has more partitions than t only because t is out of date. Another instance may
+// have seen the source's new partitions first, and added them. have may be nil.
+func (s *Syncer) grewSinceListed(ctx context.Context, t *Topic, have *kadm.TopicDetail) bool {
+	listed := len(t.Source.Partitions)
+	if have == nil || len(have.Partitions) <= listed {
+		return false
+	}
+	now, err := ask.Topic(ctx, s.o.Client, t.Source.Topic)
+	return err == nil && len(now.Partitions) > listed
 }
 
 // factsOf compares a topic on the source and on the destination with the ledger. From the result, [Next] decides whether the topic is
