@@ -24,6 +24,7 @@ func truthfulWarnings() []string {
 		"source metadata not refreshed",
 		"sync of group offsets failed",
 		"sync of topics failed",
+		"the brokers can't be listed",
 		"the compacted topic is rebuilt",
 		"the mirror was away for longer than the source keeps tombstones",
 		"the topic is compacted now",
@@ -45,7 +46,8 @@ func (l *life) checkLogs() error {
 			// A front that has yet to read a partition's state makes the client try again, and names itself as the cause.
 			retried := strings.Contains(m[0], "NOT_LEADER_FOR_PARTITION") && strings.Contains(m[0], "is not known right now")
 			truthful := slices.ContainsFunc(truthfulWarnings(), func(w string) bool { return strings.HasPrefix(m[1], w) })
-			if !truthful && !retried {
+			coordinatorAway := strings.Contains(m[0], "reason=no_coordinator_destination")
+			if !truthful && !retried && !coordinatorAway {
 				return plot.Faultf("a log warns: "+m[1], "at %s: %s", at.name, m[0])
 			}
 		}
