@@ -18,7 +18,8 @@ import (
 //
 // So when a client has closed its connection, its requests have at most staleAfter to leave this machine, and are then dropped. An EndTxn
 // is dropped at once. Its client repeats the EndTxn elsewhere, and begins the next transaction within milliseconds. Without KIP-890, the
-// broker can't distinguish the two transactions.
+// broker can't distinguish the two transactions. An InitProducerId is dropped at once too. It may have waited behind a cut link between
+// the client and this machine, and arrived together with the close. It would then fence the producer that has long repeated it elsewhere.
 //
 // If an instance is cut off from the network, it doesn't notice that a client has closed its connection. A delayed EndTxn could then end a
 // later transaction. A delayed InitProducerId could raise the epoch, and so fence the producer that sent it. So these two requests are
@@ -53,15 +54,20 @@ type staleState struct {
 	endLinkWatch func()
 }
 
+// mustNotBeLate reports whether a request does harm if it reaches the broker only shortly after its client has repeated it elsewhere.
+func mustNotBeLate(key int16) bool {
+	return key == protocol.KeyEndTxn || key == protocol.KeyInitProducerID
+}
+
 // stale reports whether the client's remaining requests must be dropped. That is so if the client has closed the connection, and its last
 // byte arrived at least staleAfter ago. Such requests are left over if Lockstep has hung.
 //
-// stale checks the socket before each EndTxn, and otherwise at most once in staleAfter. That is often enough, because the first request
-// after a longer hang always causes a check.
+// stale checks the socket before each EndTxn and InitProducerId, and otherwise at most once in staleAfter. That is often enough, because
+// the first request after a longer hang always causes a check.
 func (s *session) stale(key int16) bool {
 	st := &s.staleness
-	if key == protocol.KeyEndTxn && s.client.HungUp() {
-		// An EndTxn is stale at once, because it could end the client's next transaction (W21).
+	if mustNotBeLate(key) && s.client.HungUp() {
+		// Such a request is stale at once, because it could end the client's next transaction, or fence its producer (W21).
 		st.stale = true
 	}
 	if now := time.Now(); !st.stale && now.Sub(st.checkedAt) >= staleAfter {
@@ -84,8 +90,8 @@ func (s *session) timeToDeliver() (left time.Duration, bounded bool) {
 	case s.staleness.sentAcks0:
 		// The client has produced with acks=0. It counts those records as written, so they must arrive after any delay.
 		return 0, false
-	case s.inflight.has(protocol.KeyEndTxn):
-		// An EndTxn gets no time at all, because a delayed EndTxn could end the client's next transaction (W21).
+	case s.inflight.has(protocol.KeyEndTxn), s.inflight.has(protocol.KeyInitProducerID):
+		// These get no time at all, because after a delay they could end the client's next transaction, or fence its producer (W21).
 		return 0, true
 	}
 	return max(staleAfter-time.Since(s.lastActive), 0), true
@@ -109,7 +115,7 @@ func (s *session) deliveryTimedOut() bool {
 // watchLink keeps an EndTxn or an InitProducerId from reaching the broker after a long delay. It ends the session if the request has no
 // response after linkTimeout, and the network link to the broker is down. watchLink is called for each request that goes to the broker.
 func (s *session) watchLink(key int16) {
-	if key != protocol.KeyEndTxn && key != protocol.KeyInitProducerID {
+	if !mustNotBeLate(key) {
 		return
 	}
 	st := &s.staleness

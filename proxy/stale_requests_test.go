@@ -109,17 +109,19 @@ func TestW21AStuckConnectionIsReset(t *testing.T) {
 }
 
 // The link from the client comes back, and delivers the request together with the close.
-func TestW21AnEndTxnOfAClosedConnection(t *testing.T) {
-	bubble.Test(t, func(t *bubble.T) {
-		arrived := make(chan []byte, 1)
-		client := dialRaw(t, testProxy(t, scriptedBroker(t, func(conn net.Conn) {
-			b, _ := io.ReadAll(conn)
-			arrived <- b
-		}), nil))
-		client.send(request(protocol.KeyEndTxn, 0, 3, nil, nil))
-		require.NoError(t, client.Close())
-		require.Empty(t, <-arrived)
-	})
+func TestW21ATransactionalRequestOfAClosedConnection(t *testing.T) {
+	for name, key := range map[string]int16{"EndTxn": protocol.KeyEndTxn, "InitProducerId": protocol.KeyInitProducerID} {
+		bubble.Sub(t, name, func(t *bubble.T) {
+			arrived := make(chan []byte, 1)
+			client := dialRaw(t, testProxy(t, scriptedBroker(t, func(conn net.Conn) {
+				b, _ := io.ReadAll(conn)
+				arrived <- b
+			}), nil))
+			client.send(request(key, 0, 3, nil, nil))
+			require.NoError(t, client.Close())
+			require.Empty(t, <-arrived)
+		})
+	}
 }
 
 // The client's connection stays open, as it does when the link to the client is cut too.
