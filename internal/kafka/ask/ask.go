@@ -130,7 +130,12 @@ func Any(ctx context.Context, cl *kgo.Client) (*Snapshot, error) {
 	for started, failed := 0, 0; ; started++ {
 		if started < len(brokers) {
 			wg.Go(func() {
-				if p, err := Topics(ctx, brokers[started]); err != nil {
+				p, err := Topics(ctx, brokers[started])
+				if kgo.IsRetryableBrokerErr(err) {
+					// The connection may date from before a restart of the broker, so only a new one shows whether the broker is up.
+					p, err = Topics(ctx, brokers[started])
+				}
+				if err != nil {
 					errs <- err
 				} else {
 					snapshots <- p

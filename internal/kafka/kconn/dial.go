@@ -72,6 +72,10 @@ func (d *Dialer) Init() *Dialer {
 	return d
 }
 
+// featuresVersion is the first version of ApiVersions that lists the broker's features. Older brokers would refuse a newer version, which
+// costs a second request.
+const featuresVersion = 3
+
 // Dial connects to a broker, requests its API versions, and authenticates. If the cause of a failure is known, the error wraps one of this
 // package's sentinel errors.
 func (d *Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
@@ -81,16 +85,12 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)
 	}
-	v := int16(3) // not the newest version of ApiVersions, because older brokers would refuse it, which costs a second request
-	err = c.apiVersions(ctx, v)
+	err = c.apiVersions(ctx, featuresVersion)
 	if errors.Is(err, ErrClosed) && ctx.Err() == nil {
 		// Some brokers close the connection if they don't support the request's version. So connect again, and use version 0.
 		c, err = d.open(ctx, addr)
 		if err == nil {
-			err = c.apiVersions(ctx, 0)
-			if errors.Is(err, ErrClosed) && d.TLS == nil {
-				err = fmt.Errorf("%w (a port that wants TLS does this too)", err)
-			}
+			err = c.oldestAPIVersions(ctx)
 		}
 	}
 	if err == nil {
@@ -177,6 +177,21 @@ func (c *Conn) apiVersions(ctx context.Context, v int16) error {
 		c.features[f.Name] = Range{f.MinVersion, f.MaxVersion}
 	}
 	return nil
+}
+
+// oldestAPIVersions is like apiVersions, for a broker that has closed an earlier connection. It begins with version 0. The broker may have
+// closed that connection for another reason, such as a restart, so its features are requested too if it can list them.
+func (c *Conn) oldestAPIVersions(ctx context.Context) error {
+	err := c.apiVersions(ctx, 0)
+	switch {
+	case errors.Is(err, ErrClosed) && c.d.TLS == nil:
+		return fmt.Errorf("%w (a port that wants TLS does this too)", err)
+	case err != nil:
+		return err
+	case c.versions[int16(kmsg.ApiVersions)].Max < featuresVersion:
+		return nil
+	}
+	return c.apiVersions(ctx, featuresVersion)
 }
 
 // saysUnsupportedVersion reports whether an ApiVersions response has the error code UNSUPPORTED_VERSION. In every version,

@@ -198,10 +198,10 @@ func reply(c net.Conn, corr, body []byte) {
 	_, _ = c.Write(append(append(out, corr...), body...))
 }
 
-func versions(v int16, code int16) []byte {
+func versions(v int16, code int16, more ...kmsg.ApiVersionsResponseApiKey) []byte {
 	r := kmsg.NewPtrApiVersionsResponse()
 	r.Version, r.ErrorCode = v, code
-	r.ApiKeys = []kmsg.ApiVersionsResponseApiKey{{ApiKey: 3, MinVersion: 0, MaxVersion: 5}}
+	r.ApiKeys = append([]kmsg.ApiVersionsResponseApiKey{{ApiKey: 3, MinVersion: 0, MaxVersion: 5}}, more...)
 	r.SupportedFeatures = []kmsg.ApiVersionsResponseSupportedFeature{{Name: LockstepFeature, MinVersion: 1, MaxVersion: 1}}
 	return r.AppendTo(nil)
 }
@@ -237,6 +237,21 @@ func TestApiVersionsFallback(t *testing.T) {
 		})
 		_, err := dial(t, &Dialer{}, addr)
 		require.NoError(t, err)
+	})
+	t.Run("closed by a restart", func(t *testing.T) {
+		var restarted atomic.Bool
+		addr := server(t, func(c net.Conn) {
+			for {
+				_, v, corr, ok := frame(c)
+				if !ok || !restarted.Swap(true) {
+					return
+				}
+				reply(c, corr, versions(v, 0, kmsg.ApiVersionsResponseApiKey{ApiKey: int16(kmsg.ApiVersions), MaxVersion: 4}))
+			}
+		})
+		c, err := dial(t, &Dialer{}, addr)
+		require.NoError(t, err)
+		require.True(t, c.IsLockstep())
 	})
 	t.Run("Lockstep", func(t *testing.T) {
 		addr := server(t, func(c net.Conn) {
