@@ -7,9 +7,11 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
 
@@ -127,7 +129,7 @@ func (w *Writer) submit(ctx context.Context, n int32, check func() error, es ...
 }
 
 // awaitWrite waits for the result of a queued write. If the write's context ends while the write is still queued, the write is withdrawn.
-// If the context ends later, the outcome is unknown.
+// If the context ends later, the outcome may be unknown.
 func (w *Writer) awaitWrite(n int32, x *pendingWrite) error {
 	ctx := x.ctx
 	select {
@@ -137,6 +139,14 @@ func (w *Writer) awaitWrite(n int32, x *pendingWrite) error {
 	}
 	if w.parts[n].queue.withdraw(x) {
 		return fmt.Errorf("ledger partition %d: waiting for an earlier write: %w", n, context.Cause(ctx))
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
+		// The caller is being stopped, and a successor may read the ledger next. It would take a write that lands later for another
+		// instance's. The transaction normally ends within milliseconds.
+		select {
+		case <-x.done:
+		case <-time.After(abandonedGrace):
+		}
 	}
 	select {
 	case <-x.done:
@@ -291,8 +301,12 @@ func (w *Writer) readBack(ctx context.Context, n int32, end int64) error {
 	return nil
 }
 
-// runWithSharedContext runs f with a context that ends when parent ends, or when the contexts of all writes have ended. So one caller that
-// gives up doesn't cancel the other callers' writes.
+// abandonedGrace is how long a transaction goes on after all its callers have given up. A transaction that stayed open would hide all later
+// entries of its ledger partition, among them the instances' leases, until the coordinator's timeout.
+const abandonedGrace = time.Second
+
+// runWithSharedContext runs f with a context that ends when parent ends, or a moment after the contexts of all writes have ended. So one
+// caller that gives up doesn't cancel the other callers' writes.
 func runWithSharedContext(parent context.Context, in []*pendingWrite, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
@@ -301,7 +315,7 @@ func runWithSharedContext(parent context.Context, in []*pendingWrite, f func(con
 	stops := make([]func() bool, len(in))
 	for i, x := range in {
 		stops[i] = context.AfterFunc(x.ctx, func() {
-			if remaining.Add(-1) == 0 {
+			if remaining.Add(-1) == 0 && backoff.Sleep(ctx, abandonedGrace) {
 				cancel(context.Cause(x.ctx))
 			}
 		})

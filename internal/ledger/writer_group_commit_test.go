@@ -246,6 +246,20 @@ func TestGroupCallerGoesInTheMiddle(t *testing.T) {
 	})
 }
 
+func TestATransactionEndsAlthoughItsOnlyCallerGoes(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		g := newGroupRig(t, 1)
+		gone, cancel := context.WithCancel(t.Context())
+		g.fake.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
+			cancel()
+			g.fake.SleepControl(func() { time.Sleep(10 * time.Millisecond) })
+			return nil, nil, false
+		})
+		require.NoError(t, g.w.Put(gone, g.first()[0]))
+		require.Equal(t, []int64{1}, g.states(), "an open transaction would hide its entry, and all later ones")
+	})
+}
+
 // M19, M20: a group is written whole or not at all, and everybody in it is told
 // the same: lost commits with either end, a fence, a refused batch.
 func TestGroupFates(t *testing.T) {
@@ -305,6 +319,7 @@ func TestGroupFates(t *testing.T) {
 						require.ErrorIs(t, err, x.want)
 					}
 				}
+				time.Sleep(2 * abandonedGrace)
 				g.valve.SetDown(false)
 				if !errors.Is(x.want, ErrFenced) {
 					require.NoError(t, g.w.Renew(g.ctx(), g.n))
