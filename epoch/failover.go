@@ -293,7 +293,7 @@ func (s *Stop) Next() StopStep {
 		l = s.Read.Log
 	}
 
-	lme := l.Chain.Truncate(lmo).Newest()
+	lme := l.ChainBelow(lmo).Newest()
 	if s.Bare {
 		return s.finishBare(l, lmo, lme)
 	}
@@ -428,7 +428,7 @@ func (s *Stop) writeStep(l, n *Log, lme int32, err error) StopStep {
 			Cluster: s.Book.Source.Cluster,
 			TopicID: s.Book.Source.TopicID,
 			Lineage: s.Book.Source.Lineage,
-			LME:     min(lme, l.Chain.Truncate(t).Newest()),
+			LME:     min(lme, l.ChainBelow(t).Newest()),
 			LMO:     t,
 		}
 		pair.Unsettled = newUnsettled(s.Read.LeftOut, s.Read.Recovered.Open)

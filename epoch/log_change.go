@@ -103,6 +103,17 @@ func (l *Log) openSpan(t, pEnd int64, s Span) (*Log, error) {
 	return n, nil
 }
 
+// ChainBelow returns the leader epoch history of the records below offset t.
+//
+// If retention has removed all of these records, the history begins at t with the epoch that was the newest then. That entry stays. Without
+// it, a failback could not tell that the other cluster's oldest records were ever mirrored, and would take them for diverged.
+func (l *Log) ChainBelow(t int64) Chain {
+	if t > 0 && t == l.Start {
+		return l.Chain.Truncate(t + 1)
+	}
+	return l.Chain.Truncate(t)
+}
+
 // Restart returns an empty log that begins at the source's log start. It is used when a partition is mirrored for the first time, and when
 // the source's log start has passed the mirror's position (F12). It hides all existing records and drops the leader epoch history, so the
 // next Fetch sends no last fetched epoch. Unless the log is new, the leader epoch that clients see rises, as after any truncation of

@@ -96,6 +96,8 @@ func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	case b.Stamped && b.Flags&FlagHidden != 0:
 		// A batch with FlagHidden has only Lockstep's own padding or bookkeeping. It shares no key with clients' records, so it can't make
 		// the cleaner remove one.
+	case len(c) > 0 && top < c[0].Start && from <= c[0].Start:
+		// The log start has passed the batch and every record in front of it.
 	case !c.sameBranch(&b, top):
 		d.Foreign++
 	case b.V < from:
@@ -115,8 +117,11 @@ func (c Chain) sameBranch(b *Batch, top int64) bool {
 	if !b.Stamped || b.Flags&^KnownFlags != 0 {
 		return false // The header has no source offset that this version can read, so the batch's origin is unknown.
 	}
-	// A diverged log has other leader epochs at the same offsets.
-	return c.At(b.V) == b.Epoch && c.At(top) == b.Epoch
+	if len(c) == 0 {
+		return false
+	}
+	// A diverged log has other leader epochs at the same offsets. The history begins at the log start, which may lie inside the batch.
+	return c.At(max(b.V, c[0].Start)) == b.Epoch && c.At(top) == b.Epoch
 }
 
 // Recovered is the result of re-reading a partition's log on the destination ([Recovery]). It says where the visible records end, and at
@@ -548,7 +553,7 @@ func (r *Recovery) lostTail(open *Span) bool {
 // Skip advances r.Position past the transaction markers and aborted records that this instance had already skipped. They leave nothing in
 // the destination's log, so re-reading the log doesn't find them. The checkpoint in the ledger normally includes them, but only if they
 // follow a mirrored batch. After a failback there may be no such batch: the last visible batch may be a client's, or lie below the
-// truncation offset.
+// truncation offset. Or retention has removed the batch, and the ledger has dropped its range.
 //
 // own is the progress that the instance has in memory. own.Gen is -1 if the instance remembers no mirrored batch. bound is the broker's
 // offset below which the log's content is certain. Skip uses own only if the log has not been truncated since, and if bound has reached the
@@ -560,7 +565,7 @@ func (r *Recovered) Skip(l *Log, bound int64, own Checkpoint) {
 	// Only the last case raises the position. In the other cases, the mirror continues from the offset that the log and the checkpoint
 	// show.
 	switch o := l.Open(); {
-	case own.Gen >= 0:
+	case l.HasGeneration(own.Gen):
 		// The skipped offsets follow a mirrored batch. The checkpoint in the ledger can store such offsets, so own is not needed.
 	case own.Under != o.Gen:
 		// A new range of the log has been opened since own was recorded. That may have been a truncation, so own.Position may be too high.

@@ -13,6 +13,10 @@ func TestSkippedOffsetsCountOnlyInAWholeLog(t *testing.T) {
 	got.Skip(l, 5, own)
 	require.Equal(t, Recovered{Position: 12, LastEpoch: 3, Open: true}, got)
 
+	got = Recovered{Position: 10, LastEpoch: 1}
+	got.Skip(l, 5, Checkpoint{Gen: 1, Under: 2, Position: 12})
+	require.EqualValues(t, 12, got.Position, "retention has removed the range of the last batch")
+
 	for name, x := range map[string]struct {
 		read  Recovered
 		bound int64
@@ -27,5 +31,21 @@ func TestSkippedOffsetsCountOnlyInAWholeLog(t *testing.T) {
 		got := x.read
 		got.Skip(l, x.bound, x.own)
 		require.Equal(t, x.read, got, name)
+	}
+}
+
+func TestAHiddenBatchAtTheLogStartIsNoDanger(t *testing.T) {
+	chain := Chain{{Epoch: 3, Start: 8}}
+	for name, x := range map[string]struct {
+		v, from int64
+		danger  bool
+	}{
+		"the log start lies inside the batch": {v: 7, from: 7},
+		"the log start has passed the batch":  {v: 2, from: 2},
+		"visible records lie in front of it":  {v: 2, from: 10, danger: true},
+	} {
+		var d DeadBehind
+		d.Left(Batch{Stamped: true, V: x.v, Count: 4, Epoch: 3}, chain, x.from, 13)
+		require.Equal(t, x.danger, d.Any(), name)
 	}
 }

@@ -196,7 +196,10 @@ func (p *Partition) usableCheckpoint(rec *ledger.PartitionState) *ledger.Checkpo
 	// The ledger divides the log into numbered ranges (generations), and the checkpoint names the range that was current. If that range
 	// stayed empty, a newer range may have replaced it. Unless the log was truncated, the checkpoint's position is still right, so apply it
 	// to the newer range. Otherwise the position would be lost if an instance died before writing its own checkpoint.
-	if l.Open() != nil && !l.HasGeneration(cp.Under) && cp.Stands(rec) {
+	//
+	// That doesn't hold if the range of the checkpoint's last batch is gone too, because the broker may have lost that batch.
+	batchGone := cp.Gen >= 0 && !l.HasGeneration(cp.Gen)
+	if l.Open() != nil && !l.HasGeneration(cp.Under) && !batchGone && cp.Stands(rec) {
 		cp = new(*cp) // a copy, because cp is shared with the instance's copy of the ledger
 		cp.Under = l.Open().Gen
 	}

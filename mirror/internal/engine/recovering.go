@@ -451,7 +451,7 @@ func (p *recovering) nextLog(
 		//   - The records in the spool begin after these offsets.
 		//   - The source may be lost, and unable to send these offsets again.
 		vs = truncateAt
-		n.Chain = l.Chain.Truncate(truncateAt)
+		n.Chain = l.ChainBelow(truncateAt)
 	}
 	t.Epoch = n.Chain.Newest()
 	// Mirroring never resumes below the source's log start. That loses nothing even if the log start lies inside a batch, because a fetch

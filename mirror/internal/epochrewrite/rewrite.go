@@ -135,7 +135,7 @@ func (k *Rewriter) Rewrite(ctx context.Context, o Deps, r LogState) (*Result, er
 	}
 	// The new log takes the source's leader epoch history from the log before the rewrite. That history covers the rewritten batches too,
 	// because the mirror sends or skips a batch only after storing its epoch in the ledger.
-	x.log.Chain = r.Log.Chain.Truncate(x.tail.Position)
+	x.log.Chain = r.Log.ChainBelow(x.tail.Position)
 	return &Result{x.log, x.tail}, nil
 }
 
