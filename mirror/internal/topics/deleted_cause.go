@@ -85,13 +85,15 @@ func (s *Syncer) confirmDisaster(ctx context.Context, r deletionScan) bool {
 // lostManyTopics reports whether so many mirrored topics are missing on the source that it looks like a disaster. It counts all topics of
 // the mirror, whichever instance is responsible for them, so that every instance gets the same result. Topics that a client deleted, or
 // that disappeared too long ago, are not counted at all.
+//
+// Deletions that were harmless when they were noted stay harmless until a further topic is lost, however few topics remain.
 func (s *Syncer) lostManyTopics(r deletionScan) bool {
-	lost, all := 0, 0
+	lost, all, harmless := 0, 0, 0
 	for name := range s.local.View.Topics() {
 		l := ledgerStateOf(s.local.View, name)
 		switch {
-		case l.stage != Mirroring && l.stage != Suspended:
-			continue // A copy needs its source only while it is mirrored, or is STOPPED temporarily for a switch.
+		case l.stage != Mirroring && l.stage != Suspended && l.stage != FailedOver:
+			continue // The copy has not begun, or is being deleted.
 		case ledger.IsDrillTopic(name), !s.o.Filter.Match(name):
 			continue // The mirror is not configured to copy this topic.
 		case !s.isSourceOf(l):
@@ -104,15 +106,20 @@ func (s *Syncer) lostManyTopics(r deletionScan) bool {
 		hasNote := l.note.AppliesTo(l.Copy)
 		switch {
 		case !hasNote && listed && compare(&IDAndCount{ID: ledger.ID(t.ID)}, l.Source, 0) == Same:
-			all++ // The source still has the topic.
+			all++ // The source still has the topic. It counts after its failover too, because a switch fails topics over one by one.
+		case l.stage == FailedOver:
+			// The copy no longer needs its source.
 		case hasNote && (l.note.Cause == deletenote.ByClient || time.Since(l.note.At) > lossnote.Window), s.deletedByClient(l):
 			// A client has deleted the topic, or the topic disappeared too long ago to be part of this loss.
 		default:
 			lost++
 			all++
+			if hasNote && l.note.Cause == "" {
+				harmless++
+			}
 		}
 	}
-	return lossnote.IsDisaster(lost, all)
+	return lost > harmless && lossnote.IsDisaster(lost, all)
 }
 
 // dropExpiredClientNotes removes the expired ledger entries which say that a client deleted something through a front.
