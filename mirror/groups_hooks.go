@@ -62,16 +62,16 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 	o.OwnershipSeq = func(k partkey.Key) int64 { return m.owned.Acquisitions(ledger.PartitionOf(k.Topic, k.Partition)) }
 	// Time can pass before the sync commits a group's offset on the destination. The sync drops the commit if this instance has meanwhile
 	// stopped owning or mirroring the partition.
-	o.Owns = func(k partkey.Key, stopped bool) bool {
+	o.Owns = func(k partkey.Key, topicID ledger.ID, stopped bool) bool {
 		p := s.engine.Partition(k.Topic, k.Partition)
 		if p == nil || !m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
 			return false
 		}
-		_, why := p.GroupBounds()
+		now, why := p.GroupBounds()
 		if stopped {
 			return why == groups.Stopped && !m.detached(k.Topic, k.Partition)
 		}
-		return why == 0
+		return why == 0 && now.TopicID == topicID
 	}
 	o.SwitchDecided = func(k partkey.Key) bool { return m.opts.View.FailoverDue(m.opts.View.Partition(k.Topic, k.Partition)) }
 	s.groups = groups.New(o)

@@ -295,7 +295,7 @@ func (e *offsetEntry) markSynced(now time.Time, dst Offset) {
 // stillOwns reports whether this instance still mirrors the partition, and has done so without interruption since it allocated the struct
 // p.
 func (s *Sync) stillOwns(p *Partition) bool {
-	return s.o.Owns(p.Key, p.lastSyncDone) && s.ownershipSeq(p.Key) == p.ownershipSeq
+	return s.o.Owns(p.Key, p.bounds.TopicID, p.lastSyncDone) && s.ownershipSeq(p.Key) == p.ownershipSeq
 }
 
 func (s *Sync) mayWrite(p *Partition) bool {

@@ -42,8 +42,9 @@ type Options struct {
 	// FencedProgress is like Progress, but omits the topics that a switch has found idle.
 	FencedProgress func() map[partkey.Key]CopyProgress
 	// Owns reports whether this instance is still responsible for a partition, and the partition is in the expected state. The expected
-	// state is failed over if stopped is set, and mirrored otherwise.
-	Owns func(k partkey.Key, stopped bool) bool
+	// state is failed over if stopped is set, and mirrored otherwise. A mirrored partition must also be a copy of the source's topic
+	// with the given id, because a topic can be deleted and created again while a cycle waits for a broker.
+	Owns func(k partkey.Key, topicID ledger.ID, stopped bool) bool
 	// OwnershipSeq returns a number that changes whenever this instance takes a partition over. It is called under the Sync's lock.
 	OwnershipSeq func(partkey.Key) int64
 	// SwitchDecided reports whether a switch has decided to move the clients while the partition has not failed over yet. In that state, no

@@ -87,7 +87,7 @@ func (r *groupRig) restart() {
 		Mirror:       "m", Match: func(g string) bool { return !strings.HasPrefix(g, "not-") }, Interval: time.Hour,
 		Clients: common, Logger: slog.New(slog.DiscardHandler), Metrics: NewMetrics(nil),
 		SourceID: func() string { return "" },
-		Owns:     func(partkey.Key, bool) bool { return true },
+		Owns:     func(partkey.Key, ledger.ID, bool) bool { return true },
 		Progress: func() map[partkey.Key]CopyProgress { return maps.Clone(r.reach) },
 		Warn:     func(w []problem.Problem) { r.warnings = strings.Join(causesOf(w), "\n") },
 		Partitions: func() map[partkey.Key]PartitionView {
