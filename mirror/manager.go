@@ -307,6 +307,7 @@ func (m *Manager) newEngine(s *runningMirror, o MirrorOptions, memory *engine.Me
 		Clusters: func() (string, string) { return m.clusterID(), "" }, HidesDeleted: o.UndoFor > 0,
 	}
 	if s != nil {
+		eo.SourceLacks = s.sourceLacks
 		if o.Groups != nil {
 			// The closure reads s.groups only when it is called. s.groups is still nil at this point, because the sync of group offsets
 			// needs the engine and is created after it.

@@ -11,11 +11,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -276,9 +274,6 @@ func (s *runningMirror) startPartitions(
 // that are known only from the ledger, as when the source is down.
 func (m *Manager) addIdle(e *engine.Engine, k partkey.Key, isCompacted compactedLookup) error {
 	c, err := isCompacted(k.Topic)
-	if ask.Absent(err) && deletenote.Of(m.opts.View, k.Topic) != nil {
-		return nil // Lockstep has just deleted the copy of a deleted topic, and is about to remove its ledger entries.
-	}
 	if err != nil {
 		return err
 	}

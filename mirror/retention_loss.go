@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -259,6 +260,11 @@ func (w *retentionMonitor) compareWithSource(
 	if err != nil {
 		return losses, err
 	}
+	still = slices.DeleteFunc(still, func(x startGap) bool {
+		// The source may have created the topic again since the last sync. The new topic's records were never in this copy.
+		copied := parts[x.Key].Record.SourceTopicID
+		return !copied.IsZero() && ledger.ID(source.Topic(x.Topic).ID) != copied
+	})
 	judged, err := w.classifyGaps(ctx, source, still)
 	maps.Copy(losses, judged)
 	return losses, cmp.Or(starts.ErrExceptRetriable(), err)
@@ -289,7 +295,7 @@ func (w *retentionMonitor) readCopyStarts(
 			delete(w.copyStarts, k)
 		case key.start <= e.Log.Spans[0].PStart:
 			// The deleted records lay before the mirrored part of the log, as the empty records of a fill do.
-			w.copyStarts[k] = copyStart{deleted: w.deletedUpTo(e, key.start, e.Log.Spans[0].VStart), exact: true}
+			w.copyStarts[k] = copyStart{deleted: w.deletedUpTo(e, key.start, e.Log.Spans[0].VStart)}
 		case w.copyStarts[k].key != key:
 			var err error
 			if meta == nil {
@@ -325,7 +331,7 @@ func (w *retentionMonitor) readCopyStart(ctx context.Context, e *ledger.Partitio
 	if l.Broker < 0 {
 		return copyStart{}, errors.New("the partition has no leader")
 	}
-	f := copyStart{deleted: topics.MirroredEnd(e), exact: true} // the result if no visible batch is left
+	f := copyStart{deleted: topics.MirroredEnd(e)} // the result if no visible batch is left
 	err := w.s.engine.DestPool().With(ctx, l.Addr, func(c *kconn.Conn) error {
 		end, err := conns.ListOffset(ctx, c, e.Topic, e.Partition, l.Epoch, conns.Latest)
 		for at := e.Log.SkipTo(key.start); err == nil && at < end; {
@@ -335,7 +341,9 @@ func (w *retentionMonitor) readCopyStart(ctx context.Context, e *ledger.Partitio
 				break
 			}
 			if place, class := e.Log.Classify(b); class == epoch.Live {
-				f = copyStart{key: key, deleted: place.V - int64(b.Hole), exact: b.P <= at && b.Hole != epoch.HoleMore}
+				// A batch's header counts only the unused offsets within its own span.
+				beginsSpan := at <= e.Log.Spans[place.Span].PStart
+				f = copyStart{key: key, deleted: place.V - int64(b.Hole), exact: !beginsSpan && b.P <= at && b.Hole != epoch.HoleMore}
 				if b.P < at { // DeleteRecords can move the log start into the middle of a batch.
 					f.deleted = place.V + at - b.P
 				}

@@ -2,12 +2,10 @@ package mirror
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -22,18 +20,6 @@ import (
 // fetchSnapshot requests the source's topics and their configs, and finds out whether the source has a ledger of its own. It writes
 // nothing, and does not need the destination's ledger.
 func (s *runningMirror) fetchSnapshot(ctx context.Context) (*topics.Snapshot, error) {
-	// A topic that is deleted between the two requests is listed without configs, which would look like a missing right.
-	const tries = 3
-	for try := 1; ; try++ {
-		l, vanished, err := s.fetchSnapshotOnce(ctx)
-		if !vanished || try == tries {
-			return l, err
-		}
-	}
-}
-
-// fetchSnapshotOnce also reports whether a topic that the source has listed was unknown when its configs were requested.
-func (s *runningMirror) fetchSnapshotOnce(ctx context.Context) (_ *topics.Snapshot, vanished bool, _ error) {
 	l := &topics.Snapshot{Began: time.Now()}
 	g, gctx := errgroup.WithContext(ctx)
 	parallel := !s.endpoint.hasBypassedLedger() // If the source is known to have a ledger, that ledger is read after the topics are listed.
@@ -75,14 +61,13 @@ func (s *runningMirror) fetchSnapshotOnce(ctx context.Context) (_ *topics.Snapsh
 		}
 		var configErr error
 		l.Configs, configErr = topicadmin.Configs(gctx, kadm.NewClient(s.clientForSlowRequests()), sortedKeys(l.Found)...)
-		vanished = errors.Is(configErr, kerr.UnknownTopicOrPartition)
 		if l.Configs == nil {
 			return configErr // If only some configs are missing, the sync reports each topic that lacks them.
 		}
 		return nil
 	})
 	if err := g.Wait(); err != nil {
-		return nil, false, err
+		return nil, err
 	}
 	// Some of the source's topics may themselves be copies, which the source's ledger lists. A copy is entered in that ledger before its
 	// topic is created. So the ledger must be read after the topics were listed, or a new copy could be missed. That read is unnecessary if
@@ -97,8 +82,8 @@ func (s *runningMirror) fetchSnapshotOnce(ctx context.Context) (_ *topics.Snapsh
 		}
 		_, l.Unproxied, err = s.sourceView(ctx, since)
 		if err != nil {
-			return nil, false, err
+			return nil, err
 		}
 	}
-	return l, vanished, nil
+	return l, nil
 }

@@ -89,6 +89,9 @@ func (s *runningMirror) grownSinceFailover(now time.Time) (grown []string) {
 		if n := int32(len(t.Source.Partitions)); n == 0 || view.Partition(name, n-1) != nil || !s.topics.AllStopped(name) {
 			continue
 		}
+		if s.m.local.BeingRemoved(name) {
+			continue // The topic was deleted, and its partitions leave the ledger one by one.
+		}
 		// Partition 0 represents the whole topic. Left.At is the time of its failover.
 		p := view.Partition(name, 0)
 		failedOver := p != nil && latenote.Stopped(p.Record) && p.Record.Mirror == s.o.Name

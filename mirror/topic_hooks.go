@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -55,6 +56,17 @@ func (m *Manager) newSyncer(s *runningMirror) *topics.Syncer {
 		o.Begin = &topics.BeginAt{At: b.At, Topics: b.Topics.rules()}
 	}
 	return m.local.NewSyncer(o, topicSyncHooks{s}, topicSyncHooks{s})
+}
+
+// sourceLacks reports whether the source says that it has no topic with this name and id. A zero id matches any topic.
+func (s *runningMirror) sourceLacks(ctx context.Context, topic string, id ledger.ID) bool {
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // A failover of the partition may be waiting.
+	defer cancel()
+	now, err := ask.Topic(ctx, s.client, topic)
+	if err != nil {
+		return ask.Absent(err)
+	}
+	return !id.IsZero() && ledger.ID(now.ID) != id
 }
 
 // topicSyncHooks gives the code that syncs topics and their configs access to one running mirror, to its source cluster and to the source's

@@ -8,6 +8,9 @@ package stored
 
 import "github.com/lockstep-kafka/lockstep/internal/problem"
 
+// Hidden is the reason that the admin API gives for the hidden copy of a deleted topic.
+const Hidden = "hidden"
+
 // Topic returns the command lines that are suggested in a message about why a topic is not mirrored. The argument words is the message's
 // text. The arguments state and reason have the values that the admin API uses.
 func Topic(words, mirror, topic, state, reason string) problem.Commands {
@@ -16,7 +19,7 @@ func Topic(words, mirror, topic, state, reason string) problem.Commands {
 	follow := problem.Run("failback --mirror", mirror, "--topic", topic)
 	var fitting problem.Commands
 	switch {
-	case reason == "hidden":
+	case reason == Hidden:
 		fitting.Add(problem.Run("diverged export --deleted --topic", topic))
 	case state == "UNSELECTED", state == "SOURCE_DELETED":
 		fitting.Add(keep, drop)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
@@ -32,14 +33,25 @@ func (s *switchLeader) mirrorGates(ctx context.Context, m *switchover.Mirror) []
 		topics = append(deferTopics(topics, completeness.Moves), s.classifyUnlisted(m, unlisted, all)...)
 		return completeness.Judge(completeness.Evidence{Listed: true, MayHideTopics: !unlisted.exhaustive, Topics: topics})
 	}
-	var comparing sync.WaitGroup
-	defer comparing.Wait()
-	if !m.Periodic {
-		// A switch may follow this check, and will need to know whether retention has deleted records from the copies. Compare the
-		// clusters' log starts now, while no client has to wait.
-		comparing.Go(func() { s.Copier().CompareRetention(ctx, m.Mirror) })
+	if m.Periodic {
+		return m.Gates(ctx, c)
 	}
-	return m.Gates(ctx, c)
+
+	// A switch may follow this check, and will need to know whether retention has deleted records from the copies. Compare the clusters' log
+	// starts now, while no client has to wait.
+	var comparing sync.WaitGroup
+	comparing.Go(func() { s.Copier().CompareRetention(ctx, m.Mirror) })
+	gates := m.Gates(ctx, c)
+	comparing.Wait()
+	compared := s.Copier().Oldest(m.Mirror)
+	begunMeanwhile := slices.ContainsFunc(s.Partitions(m.Mirror), func(p *ledger.Partition) bool {
+		_, known := compared[keyOf(p)]
+		return !known && p.Record.State == epoch.StateMirroring
+	})
+	if begunMeanwhile {
+		s.Copier().CompareRetention(ctx, m.Mirror)
+	}
+	return gates
 }
 
 // deferTopics excludes one class of topics from a check for missing records, because another step of the switch checks that class. The

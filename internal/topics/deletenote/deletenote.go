@@ -80,7 +80,7 @@ type Deletion struct {
 func LedgerPartition(topic string) int32 { return ledger.PartitionOf(topic, 0) }
 
 // Of returns a topic's deletion note, or nil if there is none.
-func Of(v *ledger.View, topic string) *Deletion {
+func Of(v ledger.Notes, topic string) *Deletion {
 	f, err := note.Get(v, ledger.PartitionKey(topic, 0))
 	if err != nil {
 		return &Deletion{Topic: topic, Step: Unreadable, Error: err.Error()}

@@ -432,6 +432,8 @@ func (p *aligning) truncateLog(
 		r.Checked = 0
 		r.Cut = &truncation
 		r.CutAt = r.StateEpoch
+		// An earlier copy no longer matters, because the alignment has checked how long the log was away from the source.
+		r.CopyFrom = time.Time{}
 		if p.compacted && (anew || step.Shadow) {
 			r.CopyFrom = time.Now().UTC()
 		}

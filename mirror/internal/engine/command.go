@@ -143,6 +143,7 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 	p.mu.Unlock()
 
 	refused := ""
+	topicDeleted := false
 	if failsBack {
 		if due {
 			// The destination has had a leader election, and clients get retriable errors until the log has been checked for lost records.
@@ -154,6 +155,7 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		topicDeleted = refused != "" && p.eng.HidesDeleted && p.sourceLacksTopic(ctx)
 	}
 
 	fits := true
@@ -197,6 +199,8 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 		p.pipe.SetError("", false) // clears the reason why a failback had to wait
 	}
 	switch {
+	case topicDeleted:
+		p.slog.Info("the topic doesn't fail back, because it was deleted")
 	case refused != "":
 		p.slog.Warn("failback refused: the topic stays STOPPED", "err", refused)
 	case !fits:

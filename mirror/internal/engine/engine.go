@@ -114,6 +114,8 @@ type Options struct {
 	SplitsTimes func() bool
 	// HidesDeleted is true if topics.undo_for is set, so that the mirror follows the deletion of a topic by itself.
 	HidesDeleted bool
+	// SourceLacks asks the source whether it has deleted the topic with the given id. It returns false if that is not known, and may be nil.
+	SourceLacks func(ctx context.Context, topic string, id ledger.ID) bool
 	// SourceContext returns the context for a request to the source. The context is cancelled if an operator declares the source lost.
 	SourceContext func(context.Context) (_ context.Context, done func())
 	// SourceLedger returns a partition's state in the source cluster's ledger. The result must include everything that was written to that

@@ -77,9 +77,7 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 	}
 	p.mu.Unlock()
 	text := f.Error()
-	// A partition that is still being aligned may fail in other ways when the source has a new topic of its name.
-	topicGone := f.Kind == fault.Deleted || f.Kind == fault.Recreated || deletenote.IsHidden(p.eng.store, p.topic)
-	if topicGone && p.eng.HidesDeleted {
+	if p.eng.HidesDeleted && p.causedByDeletion(ctx, f) {
 		// That is ordinary, and needs no operator. If it is not, the sync of the topics warns of it.
 		p.slog.Info("mirroring ends, because the topic was deleted", "reason", f.Kind)
 		text = ledger.DeletionFollowed(text)
@@ -105,6 +103,29 @@ func (p *Partition) enterFailed(ctx context.Context) error {
 		return nil
 	}
 	return err
+}
+
+// causedByDeletion reports whether f has come about because the source has deleted the partition's topic. A deletion can make any step
+// fail, in any way, before the sync of the topics has noticed it. So the source is asked before an error calls for an operator.
+func (p *Partition) causedByDeletion(ctx context.Context, f *fault.Error) bool {
+	switch {
+	case f.Kind == fault.Deleted, f.Kind == fault.Recreated, deletenote.IsHidden(p.eng.store, p.topic):
+		return true
+	case f.IsExternal():
+		return false // A cluster is unreachable or refuses Lockstep, so a further request would only take time.
+	}
+	return p.sourceLacksTopic(ctx)
+}
+
+// sourceLacksTopic asks the source whether it has deleted the topic that the partition is a copy of.
+func (p *Partition) sourceLacksTopic(ctx context.Context) bool {
+	if p.eng.SourceLacks == nil {
+		return false
+	}
+	p.mu.Lock()
+	id := p.rec.SourceTopicID
+	p.mu.Unlock()
+	return p.eng.SourceLacks(ctx, p.topic, id)
 }
 
 // storeFailed writes FAILED to the ledger, if enterFailed could not do so and no retry will follow soon. Otherwise other instances would not

@@ -147,12 +147,19 @@ func (p *Partition) fail(err error) {
 	}
 }
 
+const (
+	// warnAfter is how long a partition's job may fail without a warning. An election, a new topic or a deleted one takes less.
+	warnAfter = 15 * time.Second
+	warnEvery = time.Minute
+)
+
 // run is the body of the partition's goroutine. It returns when no work is left, and the next wake-up starts a new goroutine.
 func (p *Partition) run(ctx context.Context) {
 	if !p.started {
 		p.started = true
 		p.loadState()
 	}
+	var warnAt time.Time // when the errors since the last success will be worth a warning
 	for failed := (failureCounts{}); ctx.Err() == nil; {
 		job := p.nextJob()
 		if job == nil {
@@ -195,12 +202,15 @@ func (p *Partition) run(ctx context.Context) {
 				}
 				// The error is retried below. In particular, STOPPED never becomes FAILED.
 			}
+			if len(failed) == 0 {
+				warnAt = time.Now().Add(warnAfter)
+			}
 			try := failed.add(fault.Code(err))
 			d := fault.Pause(try, fault.PauseMin, fault.PauseMax)
 			level := slog.LevelDebug
-			// A new topic briefly has no leader, so only several tries are worth a warning. A deleted topic will never have one.
-			if try%10 == 5 && !deletenote.IsHidden(p.eng.store, p.topic) {
+			if time.Now().After(warnAt) && !deletenote.IsHidden(p.eng.store, p.topic) {
 				level = slog.LevelWarn
+				warnAt = time.Now().Add(warnEvery)
 			}
 			p.slog.Log(ctx, level, "will try again", "err", err, "cause", fault.Code(err), "in", d)
 			p.eng.RefreshSource()

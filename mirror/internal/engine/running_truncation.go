@@ -222,9 +222,12 @@ func (p *running) recoverIfPending(a *pipeline.EndCheck, r recoveryRequest) erro
 func (p *running) reportGap(from, to int64) {
 	p.mu.Lock()
 	from = max(from, p.sharedBelow)
+	if p.rebuilding() {
+		from = max(from, p.rec.Shadow.Target)
+	}
 	p.mu.Unlock()
 	if from >= to {
-		return // This cluster had these offsets before the failback, so the mirror has missed nothing.
+		return // This cluster had these offsets before the failback or the rebuild, so the mirror has missed nothing.
 	}
 	if p.deletesOnPurpose() {
 		// Nobody misses these records, and the copy would have deleted them too.

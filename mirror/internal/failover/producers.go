@@ -135,7 +135,7 @@ func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) m
 
 // maintainProducerNotes saves and expires the ledger notes about the source's producers, until ctx ends.
 func (co *Coordinator) maintainProducerNotes(ctx context.Context) {
-	tick := time.NewTicker(time.Hour)
+	tick := time.NewTicker(time.Minute) // The first search comes early, because a process may not live for an hour.
 	defer tick.Stop()
 	saveTick := time.NewTicker(time.Second)
 	defer saveTick.Stop()
@@ -149,6 +149,7 @@ func (co *Coordinator) maintainProducerNotes(ctx context.Context) {
 			co.saver.collect(false)
 			co.saver.save(ctx)
 		case now := <-tick.C:
+			tick.Reset(time.Hour)
 			if err := co.Expire(ctx, now); err != nil && ctx.Err() == nil {
 				co.Logger.Warn("old notes about producers stay in the ledger for another hour", "err", err)
 			}

@@ -26,7 +26,10 @@ type isolatedPartition struct {
 	next  time.Time
 }
 
-const errorsBeforeSearch = 2
+const (
+	errorsBeforeSearch = 2
+	failuresAsProof    = 3
+)
 
 // prune forgets the partitions that no longer belong to the fetcher.
 func (x *badPartitionSearch) prune(ps []*Pipeline) {
@@ -73,13 +76,16 @@ func (x *badPartitionSearch) handleSuccess(list []fetchPart, kind fetchKind) {
 
 // handleFailure is called when a Fetch request has broken the connection, and narrows down which partition is the cause. That normally
 // begins only after repeated failures. atOnce skips that wait, for errors such as too large a response. found is the partition that has
-// just been identified as the cause, or nil.
+// just proved to be the cause, or nil. A broker that restarts breaks connections too, so a suspect must first fail in requests of its own.
 func (x *badPartitionSearch) handleFailure(list []fetchPart, kind fetchKind, atOnce bool) (found *Pipeline) {
 	switch kind {
 	case fetchAlone:
 		l := x.alone[list[0].p]
 		l.next = time.Now().Add(fault.Pause(l.fails, fault.PauseMin, fault.PauseMax))
 		l.fails++
+		if l.fails == failuresAsProof {
+			return list[0].p
+		}
 		return nil
 	case fetchGroup:
 		x.groups = x.groups[1:]
@@ -95,7 +101,7 @@ func (x *badPartitionSearch) handleFailure(list []fetchPart, kind fetchKind, atO
 			x.alone = map[*Pipeline]*isolatedPartition{}
 		}
 		x.alone[list[0].p] = &isolatedPartition{fails: 1, next: time.Now().Add(fault.PauseMin)}
-		return list[0].p
+		return nil
 	}
 	var ps []*Pipeline
 	for i := range list {

@@ -37,6 +37,9 @@ type configSync struct {
 	found, altered map[string]string
 	revertedAt     time.Time // when a sync last found that somebody had reverted one of Lockstep's values
 	reverted       string
+	// repeated is true if that was not the first such sync within RevertTTL. A single change proves nothing, because another instance's
+	// request, made from older configs of the source, may have reached the brokers late.
+	repeated bool
 }
 
 const (
@@ -65,7 +68,7 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 	src := t.Configs
 	view := s.local.View
 	last := s.lastConfigSync(name)
-	t.configSync = configSync{revertedAt: last.revertedAt, reverted: last.reverted}
+	t.configSync = configSync{revertedAt: last.revertedAt, reverted: last.reverted, repeated: last.repeated}
 	outcome := t.configSync
 	outcome.at = time.Now()
 	outcome.source = topicrules.Relevant(src)
@@ -115,6 +118,15 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 			s.RequestSync() // the next sync restores the retention
 		}
 		p := facts.Plan()
+		if now != nil && len(p.Alter)+len(p.Drop) > 0 {
+			// Another instance may have failed the topic over and restored its configs, so recently that the view doesn't show it yet. The
+			// plan would then give the clients' topic the configs for mirroring, for good.
+			_, err := s.currentLedger(ctx, time.Now())
+			if err != nil || s.AllStopped(name) {
+				outcome.at = time.Time{}
+				return topicrules.Plan{}, err
+			}
+		}
 		if note != nil && !note.Restored && confignote.TopicNote.Find(view, name) == last.note {
 			outcome.detectReverts(last, now, p, stored)
 		}
@@ -163,7 +175,7 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 	t.warnings = append(append(topicrules.ExclusionWarnings(src, d.Configs, s.o.Rules.Filter), slices.Sorted(maps.Values(d.Refused))...),
 		facts.ReplicationWarnings()...)
 	t.warnings = slices.Concat(t.warnings, facts.TieringWarnings(), s.missingKeysWarnings(t))
-	if outcome.contested() {
+	if outcome.contested() && outcome.repeated {
 		t.warnings = append(t.warnings,
 			"somebody keeps taking back configs that Lockstep has set on the destination ("+
 				outcome.reverted+"), and Lockstep sets them again. "+
@@ -279,6 +291,7 @@ func (f *configSync) detectReverts(last configSync, now topicrules.Configs, p to
 		}
 	}
 	if len(gone) > 0 {
+		f.repeated = f.contested()
 		f.revertedAt = time.Now()
 		f.reverted = strings.Join(gone, ", ")
 	}

@@ -76,7 +76,11 @@ func TestAnotherInstancesChangeWasNotTakenBack(t *testing.T) {
 
 		r.synced()
 		set(r.dst, "1000")
+		require.Empty(t, r.synced().warnings, "one change may be another instance's late request")
+		require.True(t, r.Contested("t"), "the topic is watched all the same")
+
 		r.synced()
-		require.True(t, r.Contested("t"), "a change at the destination's brokers is somebody else's")
+		set(r.dst, "1000")
+		require.Len(t, r.synced().warnings, 1, "a second change at the destination's brokers is somebody else's")
 	})
 }

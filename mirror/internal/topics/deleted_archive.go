@@ -157,7 +157,7 @@ func (lc *Local) writeArchive(ctx context.Context, l topicLedgerState, h deleten
 	case !l.Here.IsZero() && ledger.ID(have.ID) != l.Here:
 		return errCopyChanged // Somebody has replaced the copy at the brokers, and reconcileLoop is about to notice.
 	}
-	filled, err := lc.filledPartitions(ctx, have)
+	filled, _, err := lc.nonEmptyPartitions(ctx, l.Topic)
 	if err != nil || len(filled) == 0 {
 		return err
 	}
@@ -168,7 +168,7 @@ func (lc *Local) writeArchive(ctx context.Context, l topicLedgerState, h deleten
 	}
 	g, copying := errgroup.WithContext(ctx)
 	g.SetLimit(archivePartitionsAtOnce)
-	for _, partition := range filled {
+	for partition := range filled {
 		g.Go(func() error { return lc.archivePartition(copying, a, partition) })
 	}
 	if err := g.Wait(); err != nil {
@@ -179,30 +179,13 @@ func (lc *Local) writeArchive(ctx context.Context, l topicLedgerState, h deleten
 	return lc.Writer.PutNotes(ctx, a.Note())
 }
 
-// filledPartitions returns the partitions of a hidden copy in which the brokers have batches.
-func (lc *Local) filledPartitions(ctx context.Context, t kadm.TopicDetail) (filled []int32, _ error) {
-	starts, ends, err := ask.Bounds(ctx, lc.Client, logread.HighWatermark, t.Topic)
-	if err != nil {
-		return nil, err
-	}
-	for partition := range int32(len(t.Partitions)) {
-		start := starts.Of(t.Topic, partition)
-		end := ends.Of(t.Topic, partition)
-		unknown := start.Err != nil || end.Err != nil
-		if unknown || start.Offset < end.Offset {
-			filled = append(filled, partition)
-		}
-	}
-	return filled, nil
-}
-
 func (lc *Local) createArchive(ctx context.Context, a archive.Archive, replicas int) error {
 	if a.Stored(lc.View) == nil {
 		if err := lc.Writer.PutNotes(ctx, a.Note()); err != nil {
 			return err
 		}
 	}
-	configs := topicadmin.SpoolConfigs(replicas, a.Until.Sub(a.DeletedAt).Round(time.Hour))
+	configs := topicadmin.SpoolConfigs(replicas, a.Until.Sub(a.DeletedAt).Round(time.Second))
 	err := topicadmin.CreateWithBest(ctx, kadm.NewClient(lc.Client), a.Name(), a.Partitions, int16(replicas), configs)
 	if err != nil && !errors.Is(err, kerr.TopicAlreadyExists) {
 		return fmt.Errorf("create topic %s (Lockstep's user needs Create, Describe, Read, Write and Delete on the prefix %s): %w",

@@ -97,6 +97,10 @@ func (lc *Local) markEnding(ctx context.Context, l topicLedgerState) error {
 	case l.stage == Registered || l.note.AppliesTo(l.Copy):
 		f.Cause = deletenote.Dropped
 		lc.Logger.Info("a topic that the source has deleted or lost is gone here too", "topic", l.Topic)
+	case l.stage == Suspended:
+		// Clients may have deleted the topic while they still used this cluster, and this instance has noticed that only after their switch.
+		f.Cause = deletenote.Lost
+		lc.Logger.Info("a topic was deleted here before it had failed back, and is copied again if the source has it", "topic", l.Topic)
 	default:
 		f.Cause = deletenote.Lost
 		lc.Logger.Error("a mirrored topic was deleted on the destination, and is copied again if the source still has it", "topic", l.Topic)

@@ -26,14 +26,15 @@ var errReplaced = errors.New("deleted and created again on the source")
 // partitions, so that the mirror can mark each of them as FAILED in the ledger.
 func (s *Syncer) freezeRecreated(ctx context.Context, t *Topic, l topicLedgerState, have *kadm.TopicDetail, sure bool) (err error) {
 	t.limitToLedger(l)
+	if sure && s.hidesCopy(l) {
+		t.Dest = nil // The partitions stay idle until the copy is deleted.
+		return refuse(fault.Recreated, "topic %s was %w, and %w", l.Topic, errReplaced, errArchiving)
+	}
 	if t.Dest == nil {
 		t.Dest, err = s.describeDestination(ctx, have)
 		if err != nil {
 			return err
 		}
-	}
-	if sure && s.hidesCopy(l) {
-		return refuse(fault.Recreated, "topic %s was %w, and %w", l.Topic, errReplaced, errArchiving)
 	}
 	if sure {
 		return refuse(fault.Recreated, "topic %s was %w, and the new one is not mirrored. %s",

@@ -125,7 +125,7 @@ func (s *Syncer) Unmirrored() []Status {
 			continue
 		}
 		if h := deletenote.HiddenCopy(s.local.View, f.Topic); h != nil {
-			rows = append(rows, Status{Mirror: s.o.Name, Topic: f.Topic, State: StateSourceDeleted, Reason: "hidden", Text: hiddenCopyText(f.Topic, h)})
+			rows = append(rows, Status{Mirror: s.o.Name, Topic: f.Topic, State: StateSourceDeleted, Reason: stored.Hidden, Text: hiddenCopyText(f.Topic, h)})
 		} else {
 			add(f.Topic, StateSourceDeleted, "the source has deleted it: "+DeletedTopicAdvice(f.Topic))
 		}

@@ -110,7 +110,15 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 		}
 		g.Go(func() error {
 			t.Err = s.syncTopic(ctx, t, src[name], known, unproxied, l.Listed)
-			s.reportError(name, old[name], t)
+			switch {
+			case !isNewFailure(prev, t):
+			case errors.Is(ctx.Err(), context.Canceled):
+				t.Err = ctx.Err() // The error may name the shutdown only in words.
+			case s.changedSinceListed(ctx, found[name]):
+				t.Err = ErrPending
+				s.RequestSync()
+			}
+			s.reportError(name, prev, t)
 			return nil
 		})
 	}
@@ -241,10 +249,6 @@ func (s *Syncer) syncTopic(
 	if err != nil {
 		return err
 	}
-	if s.grewSinceListed(ctx, t, have) {
-		s.RequestSync()
-		return ErrPending
-	}
 	l := ledgerStateOf(s.local.View, name)
 	if err := l.note.Err(); err != nil && !l.Begun {
 		// The unreadable deletion note might say that clients have deleted the topic on this cluster, so copying must not begin.
@@ -309,15 +313,25 @@ func (s *Syncer) syncTopic(
 	return err
 }
 
-// grewSinceListed reports whether the destination's topic has more partitions than t only because t is out of date. Another instance may
-// have seen the source's new partitions first, and added them. have may be nil.
-func (s *Syncer) grewSinceListed(ctx context.Context, t *Topic, have *kadm.TopicDetail) bool {
-	listed := len(t.Source.Partitions)
-	if have == nil || len(have.Partitions) <= listed {
+// isNewFailure reports whether now has an error that would call for an operator, and that the previous result lacks. prev may be nil.
+func isNewFailure(prev, now *Topic) bool {
+	if now.Err == nil || errors.Is(now.Err, ErrPending) || isOrdinary(now.Err) {
 		return false
 	}
-	now, err := ask.Topic(ctx, s.o.Client, t.Source.Topic)
-	return err == nil && len(now.Partitions) > listed
+	return prev == nil || prev.Err == nil || prev.Err.Error() != now.Err.Error()
+}
+
+// isOrdinary reports whether err keeps a topic from being mirrored for a reason that needs no operator.
+func isOrdinary(err error) bool { return IsExpectedRefusal(err) || errors.Is(err, errArchiving) }
+
+// changedSinceListed reports whether the source's topic has been deleted, replaced or given more partitions since a snapshot listed it.
+// Another instance may already have followed that change, so an error that comes from the older snapshot says nothing.
+func (s *Syncer) changedSinceListed(ctx context.Context, listed kadm.TopicDetail) bool {
+	now, err := ask.Topic(ctx, s.o.Client, listed.Topic)
+	if err != nil {
+		return ask.Absent(err) && listed.Err == nil
+	}
+	return now.ID != listed.ID || len(now.Partitions) != len(listed.Partitions)
 }
 
 // factsOf compares a topic on the source and on the destination with the ledger. From the result, [Next] decides whether the topic is
@@ -431,7 +445,7 @@ func (s *Syncer) reportError(name string, old, now *Topic) {
 		before = old.Err
 	}
 	reason := Reason(now.Err)
-	expected := IsExpectedRefusal(now.Err) || errors.Is(now.Err, errArchiving)
+	expected := isOrdinary(now.Err)
 	switch {
 	case errors.Is(now.Err, context.Canceled):
 		// The mirror is shutting down, and nothing is wrong with the topic.

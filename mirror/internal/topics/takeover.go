@@ -111,7 +111,7 @@ func (s *Syncer) checkLocalRecords(
 		return s.deleteAutoCreated(ctx, now, have, partitionCountError(name, m, n))
 	}
 
-	full, records, err := s.nonEmptyPartitions(ctx, name)
+	full, records, err := s.local.nonEmptyPartitions(ctx, name)
 	if ask.Absent(err) || errors.Is(err, kerr.NotLeaderForPartition) {
 		return ErrPending // The brokers disagree about the topic, as they do for a moment after Lockstep has created it.
 	}
@@ -254,8 +254,8 @@ func (s *Syncer) takeOverUnlessBegun(ctx context.Context, t *Topic, have *kadm.T
 }
 
 // nonEmptyPartitions returns the partitions of a destination topic that contain records, and their total number of offsets.
-func (s *Syncer) nonEmptyPartitions(ctx context.Context, topic string) (full map[int32]bool, n int64, err error) {
-	starts, ends, err := ask.Bounds(ctx, s.local.Client, logread.HighWatermark, topic)
+func (lc *Local) nonEmptyPartitions(ctx context.Context, topic string) (full map[int32]bool, n int64, err error) {
+	starts, ends, err := ask.Bounds(ctx, lc.Client, logread.HighWatermark, topic)
 	if err != nil {
 		return nil, 0, fmt.Errorf("list the offsets of topic %s on the destination: %w", topic, err)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -34,6 +35,9 @@ func (h *Handlers) requireFailedOver(topic, what string) (code int16, message st
 	}
 	if !h.view.Fresh() {
 		return kerr.RequestTimedOut.Code, fmt.Sprintf("topic %s belongs to a mirror whose state is not known right now", topic)
+	}
+	if f := deletenote.Of(h.notes, topic); f != nil && f.Step == deletenote.Ending {
+		return 0, "" // The copy is gone, and its entries are being removed. So the brokers have a new, ordinary topic of this name, or none.
 	}
 	if h.isHidden(topic) {
 		return kerr.UnknownTopicOrPartition.Code, fmt.Sprintf("topic %s has been deleted", topic)
