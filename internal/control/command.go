@@ -639,7 +639,7 @@ func (s *Service) updateSettings(ctx context.Context, mirror, by string, f func(
 	m.By = by
 	m.At = s.o.Now().UTC()
 	if err := s.o.Writer.PutMirrorSettings(ctx, m); err != nil {
-		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+		return ledgerNotWritten(err)
 	}
 	return nil
 }

@@ -201,7 +201,7 @@ func (s *Service) failOverHiddenCopies(ctx context.Context, r Request) error {
 		return nil
 	}
 	if err := s.o.Writer.PutNotes(ctx, notes...); err != nil {
-		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+		return ledgerNotWritten(err)
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func (s *Service) makeOrphansWritable(ctx context.Context, r Request) error {
 		return nil
 	}
 	if err := s.storeCommands(ctx, cs); err != nil {
-		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+		return ledgerNotWritten(err)
 	}
 	return nil
 }
@@ -284,7 +284,7 @@ func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.P
 		for _, l := range lossnote.Undecided(s.o.View, m, s.o.Now()) {
 			l.Accepted = true
 			if err := l.Put(ctx, s.o.Writer); err != nil {
-				return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+				return ledgerNotWritten(err)
 			}
 		}
 	}

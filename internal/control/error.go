@@ -47,6 +47,10 @@ func ErrorOf(kind string, err error) *Error {
 	return &Error{Kind: kind, Cause: err.Error(), Named: problem.CommandsOf(err)}
 }
 
+func ledgerNotWritten(cause error) *Error {
+	return &Error{Kind: Unavailable, Cause: "the ledger could not be written: " + cause.Error(), Remedy: "run it again"}
+}
+
 // errorJSON is the JSON form of an [Error], in which the admin API sends the error to its clients.
 type errorJSON struct {
 	Kind   string   `json:"kind"`

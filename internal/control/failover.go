@@ -181,7 +181,7 @@ func (s *Service) writeOrders(ctx context.Context, r Request, mirrors []string, 
 			err = s.o.Writer.PutNotes(ctx, ledger.FailoverOrderNote.New(id, o))
 		}
 		if err != nil {
-			return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+			return ledgerNotWritten(err)
 		}
 	}
 	return nil

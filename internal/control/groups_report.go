@@ -130,7 +130,7 @@ func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyn
 	if res.Seq == 0 {
 		res.Seq, err = s.requestGroupSync(ctx, parts, r)
 		if err != nil {
-			return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+			return nil, ledgerNotWritten(err)
 		}
 	}
 	pollFor(ctx, min(time.Duration(r.WaitMillis)*time.Millisecond, MaxWait), func() bool {

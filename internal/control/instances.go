@@ -94,7 +94,7 @@ func (s *Service) Forget(ctx context.Context, r ForgetRequest) (*Instance, error
 			}
 		}
 		if err := s.o.Writer.DeleteInstance(ctx, i.ID); err != nil {
-			return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+			return nil, ledgerNotWritten(err)
 		}
 		return &i, nil
 	}

@@ -61,7 +61,7 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 	}
 	if r.MaxBytesPerSecond != "" {
 		if err := ratenote.Set(ctx, s.o.Writer, r.Mirror, limit); err != nil {
-			return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
+			return nil, ledgerNotWritten(err)
 		}
 	}
 	out := &Settings{Mirror: r.Mirror, UncleanLeaderElection: s.o.UncleanElections(r.Mirror, "")}

@@ -164,7 +164,7 @@ func addTopics(a *textOutput, ts []control.UnmirroredTopic, unlisted int, showEx
 		a.commands.Add(stored.Topic(why, t.Mirror, t.Topic, t.State, t.Reason)...)
 		rows = append(rows, table.Row{t.Mirror, t.Topic, t.State, t.Reason, why})
 		why = fmt.Sprintf("%s (%s)", why, strings.TrimSuffix(t.State+", "+t.Reason, ", "))
-		if t.State != stateExcluded && t.Reason != "hidden" {
+		if t.State != stateExcluded && t.Reason != stored.Hidden {
 			failed.add("topic "+t.Topic, why)
 		} else if showExcluded {
 			excluded.add("topic "+t.Topic, why)
