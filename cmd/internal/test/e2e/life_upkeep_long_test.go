@@ -3,18 +3,21 @@
 package e2e_test
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -98,9 +101,21 @@ func (s *standbyLife) replaceInstance(round int) lifeStep {
 			kind:          "instance killed and replaced",
 			detail:        killed + " by " + in.id,
 			limit:         afterKill,
+			copied:        s.isForgotten(killed),
 			warnings:      killWarnings(),
 			interruptions: 2,
 		}
+	}
+}
+
+// isForgotten returns the fact that an instance has left the ledgers. Until then, a planned switch is refused.
+func (s *standbyLife) isForgotten(id string) lifeFact {
+	return func(ctx context.Context, _ *kgo.Client) error {
+		listed, err := s.inUse.lasting.get(ctx, "/v1/instances")
+		if bytes.Contains(listed, []byte(strconv.Quote(id))) {
+			return fmt.Errorf("instance %s is still listed", id)
+		}
+		return err
 	}
 }
 

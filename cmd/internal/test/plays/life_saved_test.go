@@ -20,6 +20,12 @@ func TestSavedLives(t *testing.T) {
 		// What happens to the machines.
 		"tls: create t1 1; write t1 0 2; restart used; write t1 0 1; kill copy; look; dusk; write t1 0 1; delete t1; create t1 2; wait 20; "+
 			"look; lapse; outgrow; sleep 8d; sleep 8d; look; renew; look",
+		// All records have expired, and only the copy has deleted them when the clients move. One topic ends with aborted records.
+		": create t1 1; config t1 retention.ms=86400000; write t1 0 2; write lasting0 0 2; switch; write lasting0 0 3; sleep 2d; "+
+			"abort t1 0 2; sleep 8d; restart copy; look; switch; look; switch",
+		// Two deletions past the fronts stay harmless when clients delete most other topics, and the copies stay hidden at a switch.
+		": create t1 1; create t2 1; write t1 0 1; look; direct-delete t1; direct-delete t2; wait 70; delete lasting1; delete lasting2; "+
+			"delete lasting3; look; switch",
 		// A source that comes back empty.
 		"acls: create t1 2; config t1 retention.ms=-1; write t1 1 3; commit g1 t1 1 2; switch; write t1 0 2; wipe",
 	))

@@ -37,8 +37,8 @@ type life struct {
 
 	// due is the time from which the verdict must be ready, given the events so far.
 	due time.Time
-	// replacedDue is that time for the last replaced instance, whose absence shows only when its lease has ended.
-	replacedDue time.Time
+	// replacedAt is when an instance was last replaced. Its absence shows only when its lease has ended.
+	replacedAt time.Time
 	// changedAt is the time of the last step that was no check. readAt is when the verdicts were last read.
 	changedAt, readAt time.Time
 	// settled is the plain cluster at the last time at which the copy was found complete.
@@ -50,20 +50,27 @@ type life struct {
 	acknowledged map[string]time.Time
 	// removableBelow holds, for the partitions of the plain cluster, the offset below which records have been expired at some time.
 	removableBelow map[partitionID]int64
-	deleted        []deletedTopic
-	firstWeight    weight // nil before the first step "weigh"
-	ended          bool   // a disaster has ended the life
+	// shortestRetention holds each topic's shortest retention since the last look. The copy may have any of them.
+	shortestRetention map[[16]byte]time.Duration
+	retentionSetAt    map[string]time.Time // by topic
+	// interruptedAt is when the copy last got a new leader or instance. Its newest batches may be hidden until it has written them again.
+	interruptedAt time.Time
+	deleted       []deletedTopic
+	firstWeight   weight // nil before the first step "weigh"
+	ended         bool   // a disaster has ended the life
 }
 
 func newLife(w *world.World, h plot.History, dir, label string) *life {
 	l := &life{
-		History:        h,
-		label:          label,
-		standbySites:   newStandbySites(w, dir, h.Has(withTLS)),
-		plainCluster:   w.Cluster(lifeCluster("plain", "127.0.3.1")),
-		front:          &client{address: frontAddress},
-		acknowledged:   map[string]time.Time{},
-		removableBelow: map[partitionID]int64{},
+		History:           h,
+		label:             label,
+		standbySites:      newStandbySites(w, dir, h.Has(withTLS)),
+		plainCluster:      w.Cluster(lifeCluster("plain", "127.0.3.1")),
+		front:             &client{address: frontAddress},
+		acknowledged:      map[string]time.Time{},
+		removableBelow:    map[partitionID]int64{},
+		shortestRetention: map[[16]byte]time.Duration{},
+		retentionSetAt:    map[string]time.Time{},
 	}
 	l.plain = &client{address: l.plainCluster.Addr(0)}
 	return l

@@ -1,6 +1,7 @@
 package twin
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -29,6 +30,7 @@ func (l *life) snapshotPlain(ctx context.Context, topics ...string) (snapshot, e
 	}
 	v, err := l.plain.takeSnapshotWithout(ctx, only)
 	for _, t := range v.topics {
+		l.shortestRetention[t.id] = min(t.retention(), cmp.Or(l.shortestRetention[t.id], never))
 		for i, p := range t.partitions {
 			below := p.end
 			for _, r := range slices.Backward(p.records) {
@@ -81,6 +83,22 @@ func (l *life) sweep(ctx context.Context, s plot.Step) error {
 	return l.followRemovals(ctx)
 }
 
+// applyFormerRetention lets the cluster in use sweep before a step changes a topic's retention for the second time within five minutes.
+// Brokers sweep at that interval. If only the copy had applied a retention that was taken back sooner, the verdict would rightly warn.
+func (l *life) applyFormerRetention(ctx context.Context, s plot.Step) error {
+	key, _, _ := strings.Cut(s.Args[1], "=")
+	if key != "retention.ms" && key != "cleanup.policy" {
+		return nil
+	}
+	recent := time.Since(l.retentionSetAt[s.Args[0]]) < 5*time.Minute+afterDirect
+	l.retentionSetAt[s.Args[0]] = time.Now()
+	if !recent {
+		return nil
+	}
+	l.used.cluster.Sweep()
+	return l.followRemovals(ctx)
+}
+
 // expire lets the offsets of the first groups in the alphabet expire on the cluster in use.
 func (l *life) expire(ctx context.Context, s plot.Step) error {
 	v, err := l.plain.takeSnapshotWithout(ctx, snapshotFilter{topic: func(string) bool { return true }})
@@ -111,6 +129,7 @@ func (l *life) expireOffsets(ctx context.Context, groups ...string) error {
 
 func (l *life) elect(_ context.Context, s plot.Step) error {
 	l.side(s.Args[0]).cluster.ShufflePartitionLeaders()
+	l.interruptedAt = time.Now()
 	l.expectReadyIn(afterFault)
 	return nil
 }
@@ -120,6 +139,7 @@ func (l *life) renumber(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	l.side(s.Args[0]).cluster.Renumber(int32(s.Number(1)))
+	l.interruptedAt = time.Now()
 	l.expectReadyIn(afterFault)
 	return nil
 }

@@ -163,6 +163,9 @@ func (l *life) configure(ctx context.Context, s plot.Step) error {
 	if _, err := l.snapshotPlain(ctx, s.Args[0]); err != nil {
 		return err
 	}
+	if err := l.applyFormerRetention(ctx, s); err != nil {
+		return err
+	}
 	a := setConfig(s.Args[0], s.Args[1])
 	got := l.doInUse(ctx, s, a, l.plainCluster.TopicInfo(s.Args[0]) != nil)
 	if errors.Is(got, kerr.PolicyViolation) && strings.Contains(s.Args[1], "compact") {

@@ -45,8 +45,10 @@ func (l *life) deleteTopic(ctx context.Context, s plot.Step) error {
 	copied := storedValues(l.copy, d.name)
 	for i, p := range t.partitions {
 		for _, r := range p.records {
-			if copied[string(r.Value)] && r.Offset >= l.removableBelow[partitionID{t.id, int32(i)}] {
-				d.expiries[string(r.Value)] = time.UnixMilli(r.Timestamp).Add(t.retention())
+			label, _, _ := strings.Cut(string(r.Value), ".")
+			visible := l.interruptedAt.Before(l.lookedAt) || l.acknowledged[label].Before(l.lookedAt)
+			if copied[string(r.Value)] && visible && r.Offset >= l.removableBelow[partitionID{t.id, int32(i)}] {
+				d.expiries[string(r.Value)] = time.UnixMilli(r.Timestamp).Add(l.shortestRetention[t.id])
 			}
 		}
 	}
@@ -56,6 +58,13 @@ func (l *life) deleteTopic(ctx context.Context, s plot.Step) error {
 
 func (l *life) deletedSinceLook(topic string) bool {
 	return slices.ContainsFunc(l.deleted, func(d deletedTopic) bool { return d.name == topic && !d.at.Before(l.lookedAt) })
+}
+
+// deletedUnnoticed reports whether a topic was deleted past the fronts so shortly before the last look that no refresh need have seen it.
+func (l *life) deletedUnnoticed(topic string) bool {
+	return slices.ContainsFunc(l.deleted, func(d deletedTopic) bool {
+		return d.name == topic && d.direct && l.lookedAt.Sub(d.at) < afterDirect
+	})
 }
 
 // isDisaster reports whether another deletion past the fronts would make the topics that have vanished within an hour more than half of

@@ -111,7 +111,7 @@ func (l *life) failOver(ctx context.Context, when, flags string, safeUntil time.
 func (l *life) compareAfterLoss(c *comparison, topic string, safeUntil time.Time) {
 	want, exists := c.want.topics[topic]
 	if !exists {
-		if !l.deletedSinceLook(topic) {
+		if !l.deletedSinceLook(topic) && !l.deletedUnnoticed(topic) {
 			c.addDifference("a deleted topic exists", "topic %s exists, but was deleted", topic)
 		}
 		return

@@ -24,6 +24,9 @@ type lifeGenerator struct {
 	deleted    []string       // the names that may be used again
 	names      int            // how many names were used
 	direct     bool           // the current burst has changes past the fronts
+	// lastEnd is the step with which a machine ends besides restart and kill. Only one life in four replaces machines, because it takes
+	// a quarter of an hour until their notes are gone, and that doubles a life's cost.
+	lastEnd string
 }
 
 // generateLife returns a life with about the given number of events. It is weighed in the middle and at the end, and then has a disaster.
@@ -31,6 +34,7 @@ func generateLife(seed uint64, events int) plot.History {
 	g := &lifeGenerator{Generator: plot.NewGenerator(seed)}
 	g.Set(withTLS, g.IntN(2) == 0)
 	g.Set(withACLs, g.IntN(4) > 0)
+	g.lastEnd = g.OneOf("replace", "kill", "kill", "kill")
 	for half := range 2 {
 		g.partitions = map[string]int{}
 		for g.events < events*(half+1)/2 {
@@ -106,7 +110,7 @@ func (g *lifeGenerator) burst(n int, direct bool) {
 			plot.Weighted(2*unseen, func() { g.event("expire", 1+g.IntN(20)) }),
 			plot.Weighted(2*unseen, func() { g.event("elect", side()) }),
 			plot.Weighted(1*unseen, func() { g.event("renumber", side(), g.IntN(40)) }),
-			plot.Weighted(2*unseen, func() { g.event(g.OneOf("restart", "restart", "kill", "kill", "replace"), side()) }),
+			plot.Weighted(2*unseen, func() { g.event(g.OneOf("restart", "restart", "kill", "kill", g.lastEnd), side()) }),
 		)
 	}
 }

@@ -9,6 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
+// rebalanceTime is a little more than the default of instance.session_timeout.
+const rebalanceTime = 12 * time.Second
+
 func (l *life) restart(ctx context.Context, s plot.Step) error {
 	return l.startAgain(ctx, s, afterFault, func(at *site) error { return l.stop(at) })
 }
@@ -20,7 +23,7 @@ func (l *life) kill(ctx context.Context, s plot.Step) error {
 func (l *life) replace(ctx context.Context, s plot.Step) error {
 	return l.startAgain(ctx, s, afterReplacement, func(at *site) error {
 		at.replaced++
-		l.replacedDue = time.Now().Add(afterReplacement)
+		l.replacedAt = time.Now()
 		return l.crash(at)
 	})
 }
@@ -30,10 +33,16 @@ func (l *life) startAgain(ctx context.Context, s plot.Step, limit time.Duration,
 	if err := l.dawn(ctx); err != nil {
 		return err
 	}
+	// The successor of a replaced instance waits in JoinGroup until that instance's session has ended. If the successor died meanwhile,
+	// kfake would never end its session, unlike a broker.
+	if err := l.watchUntil(ctx, l.replacedAt.Add(rebalanceTime)); err != nil {
+		return err
+	}
 	at := l.side(s.Args[0])
 	if err := end(at); err != nil {
 		return err
 	}
+	l.interruptedAt = time.Now()
 	defer l.expectReadyIn(limit)
 	return l.start(ctx, at)
 }

@@ -149,8 +149,9 @@ func (l *life) look(ctx context.Context, _ plot.Step) error {
 	}
 	l.lookedAt = time.Now()
 	// All other events have been followed, so none of them excuses a later delay.
-	l.due = slices.MaxFunc([]time.Time{l.lookedAt, l.replacedDue}, time.Time.Compare)
+	l.due = slices.MaxFunc([]time.Time{l.lookedAt, l.replacedAt.Add(afterReplacement)}, time.Time.Compare)
 	l.committedSinceLook = map[string]bool{}
+	clear(l.shortestRetention)
 	var err error
 	l.settled, err = l.checkFront(ctx, "after a look")
 	if err != nil {

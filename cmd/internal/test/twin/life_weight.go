@@ -37,10 +37,10 @@ func (l *life) weigh(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	tidy := tidyTime
-	if !l.replacedDue.IsZero() {
+	if !l.replacedAt.IsZero() {
 		tidy = tidyReplaced
 	}
-	if err := l.watchUntil(ctx, time.Now().Add(tidy)); err != nil {
+	if err := l.rest(ctx, tidy); err != nil {
 		return err
 	}
 	w := weight{}
@@ -50,11 +50,14 @@ func (l *life) weigh(ctx context.Context, s plot.Step) error {
 	if err := l.sleep(ctx, s); err != nil {
 		return err
 	}
-	if err := l.watchUntil(ctx, time.Now().Add(tidyTime)); err != nil {
+	if err := l.rest(ctx, tidyTime); err != nil {
 		return err
 	}
-	if err := l.look(ctx, s); err != nil {
-		return err
+	// Much of the ledger describes the last switch, so both measurements follow a switch of idle clusters.
+	for _, step := range []func(context.Context, plot.Step) error{l.look, l.switchOver, l.look, l.switchOver, l.look} {
+		if err := step(ctx, s); err != nil {
+			return err
+		}
 	}
 	if err := l.weighClusters(ctx, w); err != nil {
 		return err
@@ -72,6 +75,18 @@ func (l *life) weigh(ctx context.Context, s plot.Step) error {
 	}
 	if len(grown) > 0 {
 		return plot.Faultf("the installation grows", "%s", strings.Join(grown, "\n"))
+	}
+	return nil
+}
+
+// rest lets minutes pass without an event. It reads the verdicts only every five seconds, because they are a fifth of a life's cost.
+func (l *life) rest(ctx context.Context, d time.Duration) error {
+	const pause = 5 * time.Second
+	for range d / pause {
+		time.Sleep(pause)
+		if err := l.checkNoAlarm(ctx); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -182,8 +197,14 @@ func (l *life) weighClusters(ctx context.Context, w weight) error {
 			return err
 		}
 		w["topics at "+at.name] = len(topics)
+		ids := map[string]bool{}
 		for key, value := range ledgerEntries(at) {
 			kind := entryKind(key)
+			if kind == "txn-taking" {
+				// A producer's outdated notes go only when it writes another one, a minute later or more. So the ids are counted.
+				ids[strings.Split(key, ".")[1]] = true
+				continue
+			}
 			w["keys of "+kind+" at "+at.name]++
 			if kind == "needs" {
 				// The note also fills up with the APIs that each front happens to see, and with a few examples of clients for each.
@@ -192,6 +213,7 @@ func (l *life) weighClusters(ctx context.Context, w weight) error {
 				w["bytes of the ledger at "+at.name] += len(key) + len(value)
 			}
 		}
+		w["transactional ids at "+at.name] = len(ids)
 	}
 	return nil
 }
@@ -208,14 +230,15 @@ func entryKind(key string) string {
 	return rest[:strings.IndexAny(rest, "./")]
 }
 
-// ledgerEntries returns what a site's ledger has after its compaction, apart from the list of the last events. That list has a fixed
-// length, which a short life doesn't reach.
+// ledgerEntries returns what a site's ledger has after its compaction, apart from the lists of the last events and of a log's last
+// ids. Those lists have a fixed length, which a short life doesn't reach.
 func ledgerEntries(at *site) map[string]string {
 	const ledger = "__lockstep_ledger"
+	pastIDs := regexp.MustCompile(`"(?:past|sourcePast)":\[[^]]*]`)
 	entries := map[string]string{}
 	for _, p := range at.cluster.PartitionInfos(ledger) {
 		for _, r := range at.cluster.Stored(ledger, p.Partition) {
-			entries[string(r.Key)] = string(r.Value)
+			entries[string(r.Key)] = pastIDs.ReplaceAllString(string(r.Value), "")
 		}
 	}
 	maps.DeleteFunc(entries, func(key, value string) bool { return value == "" || entryKind(key) == "status-events" })

@@ -3,6 +3,7 @@ package twin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -321,6 +322,9 @@ func (c *client) addCommitted(ctx context.Context, v snapshot, excluded func(str
 		resp, err := request(ctx, c, &kmsg.OffsetFetchRequest{Group: g.Group}, 7, func(r *kmsg.OffsetFetchResponse) []int16 {
 			return []int16{r.ErrorCode}
 		})
+		if errors.Is(err, kerr.GroupIDNotFound) {
+			continue // The brokers have just removed the group, because it had no offsets left.
+		}
 		if err != nil {
 			return err
 		}
