@@ -256,11 +256,13 @@ func TestConfigsAndACLsThatAreTakenBack(t *testing.T) {
 		})
 		r.start(syncOften, copyACLs)
 		eventually(t, "both were seen in force", func() bool { return lists.Load() > 2 })
-		for range 2 {
-			require.NoError(t, r.m.mirrors[0].topics.SyncNow(t.Context()))
+		for range 2 { // Only the second time is a reason to warn.
+			for range 2 {
+				require.NoError(t, r.m.mirrors[0].topics.SyncNow(t.Context()))
+			}
+			require.Empty(t, r.m.Warnings())
+			r.set(r.to, "retention.ms")
 		}
-		require.Empty(t, r.m.Warnings())
-		r.set(r.to, "retention.ms")
 		require.NoError(t, acls.Delete(t.Context(), r.to, rule))
 		r.write(3)
 		r.warns("configs that Lockstep has set on the destination (retention.ms=-1)")
