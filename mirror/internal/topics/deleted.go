@@ -101,7 +101,7 @@ func (s *Syncer) dropUncopied(ctx context.Context, topic string, source ledger.I
 	if err != nil || have == nil {
 		return err
 	}
-	full, _, err := s.local.nonEmptyPartitions(ctx, topic)
+	full, _, err := s.local.nonEmptyPartitions(ctx, *have)
 	if err != nil || len(full) > 0 {
 		return err
 	}

@@ -156,8 +156,13 @@ func (lc *Local) writeArchive(ctx context.Context, l topicLedgerState, h deleten
 		return err
 	case !l.Here.IsZero() && ledger.ID(have.ID) != l.Here:
 		return errCopyChanged // Somebody has replaced the copy at the brokers, and reconcileLoop is about to notice.
+	case lc.hasBegun(l.Topic, int32(len(have.Partitions))):
+		return errCopyChanged // The broker that has responded doesn't know the copy's newest partitions yet.
 	}
-	filled, _, err := lc.nonEmptyPartitions(ctx, l.Topic)
+	filled, _, err := lc.nonEmptyPartitions(ctx, have)
+	if ask.Absent(err) || errors.Is(err, ErrPending) {
+		return errCopyChanged
+	}
 	if err != nil || len(filled) == 0 {
 		return err
 	}
@@ -177,6 +182,12 @@ func (lc *Local) writeArchive(ctx context.Context, l topicLedgerState, h deleten
 	lc.Logger.Info("the records of a deleted topic are archived, to free its name", "topic", l.Topic, "archive", a.Name(), "until", a.Until)
 	a.Complete = true
 	return lc.Writer.PutNotes(ctx, a.Note())
+}
+
+// hasBegun reports whether copying into a partition has begun, so that the destination must have it.
+func (lc *Local) hasBegun(topic string, partition int32) bool {
+	e := lc.View.Partition(topic, partition)
+	return e != nil && e.Record != nil && e.Record.Begun()
 }
 
 func (lc *Local) createArchive(ctx context.Context, a archive.Archive, replicas int) error {

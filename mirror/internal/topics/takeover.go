@@ -111,7 +111,7 @@ func (s *Syncer) checkLocalRecords(
 		return s.deleteAutoCreated(ctx, now, have, partitionCountError(name, m, n))
 	}
 
-	full, records, err := s.local.nonEmptyPartitions(ctx, name)
+	full, records, err := s.local.nonEmptyPartitions(ctx, *have)
 	if ask.Absent(err) || errors.Is(err, kerr.NotLeaderForPartition) {
 		return ErrPending // The brokers disagree about the topic, as they do for a moment after Lockstep has created it.
 	}
@@ -254,14 +254,22 @@ func (s *Syncer) takeOverUnlessBegun(ctx context.Context, t *Topic, have *kadm.T
 }
 
 // nonEmptyPartitions returns the partitions of a destination topic that contain records, and their total number of offsets.
-func (lc *Local) nonEmptyPartitions(ctx context.Context, topic string) (full map[int32]bool, n int64, err error) {
-	starts, ends, err := ask.Bounds(ctx, lc.Client, logread.HighWatermark, topic)
+//
+// Callers delete or overwrite what is empty. So the error is [ErrPending] if a broker's metadata lacks one of t's partitions.
+func (lc *Local) nonEmptyPartitions(ctx context.Context, t kadm.TopicDetail) (full map[int32]bool, n int64, err error) {
+	starts, ends, err := ask.Bounds(ctx, lc.Client, logread.HighWatermark, t.Topic)
 	if err != nil {
-		return nil, 0, fmt.Errorf("list the offsets of topic %s on the destination: %w", topic, err)
+		return nil, 0, fmt.Errorf("list the offsets of topic %s on the destination: %w", t.Topic, err)
+	}
+	for partition := range t.Partitions {
+		if ends.Of(t.Topic, partition).Err != nil {
+			return nil, 0, ErrPending
+		}
 	}
 	full = map[int32]bool{}
 	for k, end := range ends.Known() {
-		if start := starts.Of(topic, k.Partition).Offset; end > start {
+		start := starts.Of(t.Topic, k.Partition).Offset
+		if end > start {
 			n += end - start
 			full[k.Partition] = true
 		}
