@@ -223,7 +223,7 @@ func (p *running) reportGap(from, to int64) {
 	p.mu.Lock()
 	from = max(from, p.sharedBelow)
 	if p.rebuilding() {
-		from = max(from, p.rec.Shadow.Target)
+		from = max(from, p.rec.Log.Open().VStart) // The log that clients read ends there during a rebuild.
 	}
 	p.mu.Unlock()
 	if from >= to {

@@ -132,7 +132,7 @@ func (x *txnBufferAppender) begin(ctx context.Context, rec *ledger.PartitionStat
 	}
 	// If the log's last range was empty, Cut has replaced it, and has truncated the leader epoch history to that range's start. Restore the
 	// history up to the first offset to append. It must keep the epochs of the transaction markers that were skipped before that offset.
-	x.log.Chain = rec.Log.Chain.Truncate(from)
+	x.log.Chain = rec.Log.ChainBelow(from)
 	vStart := x.log.Open().VStart
 	x.walk = chunks.Cursor{Position: from, Floor: max(vStart, read.Recovered.VEnd), Epoch: x.log.Chain.Newest()}
 	x.gathered.HoleBase = vStart
