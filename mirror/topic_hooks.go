@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -62,11 +61,8 @@ func (m *Manager) newSyncer(s *runningMirror) *topics.Syncer {
 func (s *runningMirror) sourceLacks(ctx context.Context, topic string, id ledger.ID) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second) // A failover of the partition may be waiting.
 	defer cancel()
-	now, err := ask.Topic(ctx, s.client, topic)
-	if err != nil {
-		return ask.Absent(err)
-	}
-	return !id.IsZero() && ledger.ID(now.ID) != id
+	now := topics.CompareNow(ctx, s.client, topic, topics.IDAndCount{ID: id})
+	return now == topics.Absent || now == topics.Other
 }
 
 // topicSyncHooks gives the code that syncs topics and their configs access to one running mirror, to its source cluster and to the source's

@@ -86,10 +86,10 @@ func (f *inflightQueue) all(yield func(*inflightRequest) bool) {
 	}
 }
 
-// has reports whether a request with the API key awaits its response.
-func (f *inflightQueue) has(key int16) bool {
+// hasAny reports whether a request whose API key matches awaits its response.
+func (f *inflightQueue) hasAny(matches func(key int16) bool) bool {
 	for a := range f.all {
-		if a.key == key {
+		if matches(a.key) {
 			return true
 		}
 	}

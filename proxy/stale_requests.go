@@ -90,7 +90,7 @@ func (s *session) timeToDeliver() (left time.Duration, bounded bool) {
 	case s.staleness.sentAcks0:
 		// The client has produced with acks=0. It counts those records as written, so they must arrive after any delay.
 		return 0, false
-	case s.inflight.has(protocol.KeyEndTxn), s.inflight.has(protocol.KeyInitProducerID):
+	case s.inflight.hasAny(mustNotBeLate):
 		// These get no time at all, because after a delay they could end the client's next transaction, or fence its producer (W21).
 		return 0, true
 	}
@@ -124,7 +124,7 @@ func (s *session) watchLink(key int16) {
 	}
 	st.endLinkWatch = s.l.AfterFunc(linkTimeout, func() {
 		st.endLinkWatch = nil
-		if s.closed || !s.inflight.has(key) {
+		if s.closed || !s.inflight.hasAny(mustNotBeLate) {
 			return
 		}
 		s.enter()

@@ -145,6 +145,9 @@ func Clear(ctx context.Context, v *ledger.View, w *ledger.Writer, topic string) 
 // CopyGone reports whether the topic's copy has been deleted. f may be nil.
 func (f *Deletion) CopyGone() bool { return f != nil && (f.Step == Ending || f.Step == Ended) }
 
+// RemovesEntries reports whether the topic's copy has been deleted, and its ledger entries are still being removed. f may be nil.
+func (f *Deletion) RemovesEntries() bool { return f != nil && f.Step == Ending }
+
 // AppliesTo reports whether the note is about the deletion of c's source topic, and the copy c still exists. f may be nil.
 func (f *Deletion) AppliesTo(c Copy) bool {
 	switch {

@@ -31,7 +31,7 @@ func ledgerStateOf(view *ledger.View, topic string) topicLedgerState {
 	f := l.note
 	copyGone := f.CopyGone()
 	switch {
-	case copyGone && f.Step == deletenote.Ending: // The copy is deleted, and its ledger entries are being removed.
+	case f.RemovesEntries():
 		l.stage = Ending
 	case copyGone && !l.Here.IsZero() && l.Here == f.LocalID:
 		// The note says that the ledger entries have been removed, but this instance still sees entries with the deleted copy's id. They
@@ -110,11 +110,7 @@ func (lc *Local) markEnding(ctx context.Context, l topicLedgerState) error {
 
 // BeingRemoved reports whether a topic's ledger entries are being removed. Its partitions must not be mirrored during that time.
 func (lc *Local) BeingRemoved(topic string) bool {
-	f := deletenote.Of(lc.View, topic)
-	if DrillEnded(lc.View, topic) {
-		return true // The topic's drill has ended.
-	}
-	return f != nil && f.Step == deletenote.Ending // The topic's copy has been deleted.
+	return DrillEnded(lc.View, topic) || deletenote.Of(lc.View, topic).RemovesEntries()
 }
 
 // IsEarlierTopic reports whether t is out of date, because the topic has been deleted and created again since t was read from the clusters.

@@ -46,6 +46,20 @@ func compare(t *IDAndCount, id ledger.ID, partitions int32) Presence {
 	return Same
 }
 
+// CompareNow asks one broker for a topic, and compares it with the expected topic id and partition count. The broker's metadata may be
+// outdated, so the result may explain an error, but is no reason to delete anything.
+func CompareNow(ctx context.Context, cl *kgo.Client, topic string, want IDAndCount) Presence {
+	now, err := ask.Topics(ctx, cl, topic)
+	if err != nil {
+		return Unknown
+	}
+	have, sure := listingOf(now)(topic)
+	if !sure {
+		return Unknown
+	}
+	return compare(have, want.ID, want.Partitions)
+}
+
 // brokerListings holds one Metadata response from each broker of a cluster, or nil for a broker that didn't respond. It is used to confirm
 // with all brokers that a topic has been deleted.
 type brokerListings []Listing

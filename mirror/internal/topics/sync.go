@@ -327,11 +327,14 @@ func isOrdinary(err error) bool { return IsExpectedRefusal(err) || errors.Is(err
 // changedSinceListed reports whether the source's topic has been deleted, replaced or given more partitions since a snapshot listed it.
 // Another instance may already have followed that change, so an error that comes from the older snapshot says nothing.
 func (s *Syncer) changedSinceListed(ctx context.Context, listed kadm.TopicDetail) bool {
-	now, err := ask.Topic(ctx, s.o.Client, listed.Topic)
-	if err != nil {
-		return ask.Absent(err) && listed.Err == nil
+	was := IDAndCount{ID: ledger.ID(listed.ID), Partitions: int32(len(listed.Partitions))}
+	switch CompareNow(ctx, s.o.Client, listed.Topic, was) {
+	case Absent:
+		return listed.Err == nil
+	case Other, Grown:
+		return true
 	}
-	return now.ID != listed.ID || len(now.Partitions) != len(listed.Partitions)
+	return false
 }
 
 // factsOf compares a topic on the source and on the destination with the ledger. From the result, [Next] decides whether the topic is

@@ -36,7 +36,7 @@ func (h *Handlers) requireFailedOver(topic, what string) (code int16, message st
 	if !h.view.Fresh() {
 		return kerr.RequestTimedOut.Code, fmt.Sprintf("topic %s belongs to a mirror whose state is not known right now", topic)
 	}
-	if f := deletenote.Of(h.notes, topic); f != nil && f.Step == deletenote.Ending {
+	if deletenote.Of(h.notes, topic).RemovesEntries() {
 		return 0, "" // The copy is gone, and its entries are being removed. So the brokers have a new, ordinary topic of this name, or none.
 	}
 	if h.isHidden(topic) {
