@@ -124,6 +124,8 @@ func startStandbyLife(ctx context.Context, t *testing.T, seed uint64) *standbyLi
 	s.awaitFirstReady()
 	s.prometheus = testprometheus.StartAsDeployed(t, targets...)
 	s.workload = workloadWith(ctx, t, s.dialerAt(s.primary))
+	// Each record costs six brokers a request or more. At 50 records a second, two cores are full, and the times say nothing.
+	s.workload.pause = 250 * time.Millisecond
 	s.workload.start(s.address())
 	s.startWriting()
 	s.workload.commits()

@@ -38,6 +38,7 @@ type workload struct {
 	t      *testing.T
 	ctx    context.Context
 	dialer kgo.Opt
+	pause  time.Duration // between two records of a producer
 
 	rest func() // ends the producers, once they have all their responses
 	stop func() // ends the consumers too, which commit and leave
@@ -63,7 +64,7 @@ func newWorkload(c *country) *workload {
 // workloadWith is for a test that has created the topic itself.
 func workloadWith(ctx context.Context, t *testing.T, dialer kgo.Opt) *workload {
 	return &workload{
-		t: t, ctx: ctx, dialer: dialer,
+		t: t, ctx: ctx, dialer: dialer, pause: 40 * time.Millisecond,
 		acked: map[string]spot{}, read: map[spot][]string{}, committed: map[int32]int64{}, rejoined: map[*kgo.Client]bool{},
 	}
 }
@@ -100,7 +101,7 @@ func (w *workload) start(address string) {
 
 // produce doesn't wait for responses, so several records are under way whenever the clients move.
 func (w *workload) produce(writing context.Context, cl *kgo.Client, id int) {
-	for backoff.Sleep(writing, 40*time.Millisecond) {
+	for backoff.Sleep(writing, w.pause) {
 		w.mu.Lock()
 		value := fmt.Append(nil, id, w.next[id])
 		w.next[id]++
