@@ -276,7 +276,13 @@ type Observations struct {
 
 // Merge combines several Observations. The result has one row for each key, and the rows are sorted.
 func Merge(parts ...Observations) (all Observations) {
-	places := map[Key]int{}
+	most := 0
+	for _, s := range parts {
+		most = max(most, len(s.Rows))
+	}
+	// Rows are large, and each verdict merges them. So the result gets its room at once.
+	all.Rows = slices.Grow(all.Rows, most)
+	places := make(map[Key]int, most)
 	for _, s := range parts {
 		all.Missed = later(all.Missed, s.Missed)
 		all.Silent = append(all.Silent, s.Silent...)
@@ -334,10 +340,14 @@ func (s Observations) Storable(all Observations) Observations {
 }
 
 func filterRows(rows []Row, keep func(Row) bool) (kept []Row) {
-	for _, r := range rows {
-		if keep(r) {
-			kept = append(kept, r)
+	for i, r := range rows {
+		if !keep(r) {
+			continue
 		}
+		if kept == nil {
+			kept = make([]Row, 0, len(rows)-i) // Rows are large, so growing the slice would cost more than the filter.
+		}
+		kept = append(kept, r)
 	}
 	return kept
 }
