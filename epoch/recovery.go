@@ -495,15 +495,19 @@ func (r *Recovery) resultWithoutVisible(o *Recovered, cp *Checkpoint, cpSpan int
 
 	// cp, the stored progress, still gives the position if retention has deleted the last batch that cp describes. Without cp, the mirror
 	// would go back and copy expired records again. cp is not used if that batch lies beyond the broker's log end, because then the batch
-	// was lost, not deleted. Nor is it used if a later range of the log starts at a higher offset.
+	// was lost, not deleted.
 	expired := cpSpan >= 0 && cp.P <= r.in.PStart && cp.P <= r.in.PEnd
-	if expired && cp.V >= o.VEnd {
+	if !expired {
+		return
+	}
+	if cp.V >= o.VEnd { // Otherwise a later range of the log starts at a higher offset.
 		o.Basis = BasisCheckpoint
 		o.VEnd = cp.V
 		o.ChainEnd = cp.ChainEnd
-		o.Position = max(cp.V, min(cp.Position, r.checkpointLimit(cpSpan)))
-		o.Open = cp.Open && o.Position == cp.Position
 	}
+	// The mirror may have skipped transaction markers and aborted records since, also in a later range.
+	o.Position = max(o.VEnd, min(cp.Position, r.checkpointLimit(cpSpan)))
+	o.Open = cp.Open && o.Position == cp.Position
 }
 
 // decideNewGeneration returns o with NewGeneration, Why and Lost filled in. NewGeneration says that the mirror's next batches need a new

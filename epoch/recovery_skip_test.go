@@ -34,6 +34,27 @@ func TestSkippedOffsetsCountOnlyInAWholeLog(t *testing.T) {
 	}
 }
 
+func TestSkippedOffsetsOutlastTheLastBatch(t *testing.T) {
+	// The last batch ends at 64, and has expired. The mirror has skipped a marker, was restarted, and has then skipped up to 70.
+	cp := &Checkpoint{Gen: 1, Under: 2, V: 64, ChainEnd: 64, P: 64, Position: 70}
+	written := Span{Kind: Mirrored, Gen: 1, PStart: 62, VStart: 62, PEnd: 64}
+	for name, x := range map[string]struct {
+		later Span
+		want  int64
+	}{
+		"in the newest range":      {Span{Kind: Mirrored, Gen: 2, PStart: 64, VStart: 65, PEnd: -1}, 70},
+		"not after a truncation":   {Span{Kind: Mirrored, Gen: 3, PStart: 64, VStart: 65, PEnd: -1}, 65},
+		"not below a newer range":  {Span{Kind: Mirrored, Gen: 3, PStart: 64, VStart: 80, PEnd: -1}, 80},
+		"not after a clients' log": {Span{Kind: Native, PStart: 64, VStart: 65, PEnd: -1}, 65},
+	} {
+		l := &Log{Spans: []Span{written, x.later}, Chain: Chain{{Epoch: 1}}}
+		r := l.Recover(RecoverInput{PStart: 64, PEnd: 64, Checkpoint: cp})
+		_, _, reads := r.Next()
+		require.False(t, reads, name)
+		require.Equal(t, x.want, r.Result().Position, name)
+	}
+}
+
 func TestAHiddenBatchAtTheLogStartIsNoDanger(t *testing.T) {
 	chain := Chain{{Epoch: 3, Start: 8}}
 	for name, x := range map[string]struct {
