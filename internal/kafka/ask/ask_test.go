@@ -263,3 +263,18 @@ func TestATopicMayBeNamedTwice(t *testing.T) {
 		require.EqualValues(t, 2, ends.Of("a", 0).Offset)
 	})
 }
+
+func TestARetryAtTheLeaderAsksForNewMetadata(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t)
+		_, _, err := Leader(t.Context(), r.cl, "a", 0)
+		require.NoError(t, err)
+		require.NoError(t, r.MoveTopicPartition("a", 0, 1))
+		began := time.Now()
+		require.NoError(t, AtLeader(t.Context(), r.cl, "a", 0, func(ctx context.Context, leader kmsg.Requestor, at logread.Target) error {
+			_, err := logread.OffsetOf(ctx, leader, logread.HighWatermark, at)
+			return err
+		}))
+		require.Less(t, time.Since(began), leaderMaxAge/2)
+	})
+}

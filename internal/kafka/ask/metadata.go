@@ -164,9 +164,21 @@ func withLocation(k partkey.Key, err error) error {
 // topic if that is at most one second old. Outdated metadata is safe, because the returned [logread.Target] contains the leader epoch. A
 // broker that is no longer the leader refuses requests with that epoch.
 func Leader(ctx context.Context, cl *kgo.Client, topic string, partition int32) (kmsg.Requestor, logread.Target, error) {
+	return cachedLeader(ctx, cl, topic, partition, leaderMaxAge)
+}
+
+const leaderMaxAge = time.Second
+
+func cachedLeader(
+	ctx context.Context,
+	cl *kgo.Client,
+	topic string,
+	partition int32,
+	maxAge time.Duration,
+) (kmsg.Requestor, logread.Target, error) {
 	q := MetadataQuery{Topics: []string{topic}}
 	p := &Snapshot{cl: cl}
-	resp, err := cl.RequestCachedMetadata(ctx, q.request(), time.Second)
+	resp, err := cl.RequestCachedMetadata(ctx, q.request(), maxAge)
 	if err != nil {
 		return nil, logread.Target{}, err
 	}
@@ -187,8 +199,10 @@ func AtLeader(
 ) error {
 	ctx, cancel := transit.WithTimeout(ctx, atLeaderTimeout)
 	defer cancel()
+	maxAge := leaderMaxAge
 	return Retry(ctx, func() error {
-		leader, t, err := Leader(ctx, cl, topic, partition)
+		leader, t, err := cachedLeader(ctx, cl, topic, partition, maxAge)
+		maxAge = firstPause // With the same metadata, a retry would fail again.
 		if err != nil {
 			return err
 		}

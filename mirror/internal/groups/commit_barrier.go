@@ -132,6 +132,8 @@ type lagState struct {
 	givenUp     bool
 	exemptUntil int64 // the offset at which the exemption ends, or unknownEnd
 
+	appearedAt time.Time // when the partition was first observed, if it was created while the mirror ran
+
 	copied     int64
 	stuckSince time.Time // since when the partition has lagged without progress, or zero
 	failed     bool      // the partition was stalled or had no leader at some time since stuckSince
@@ -282,6 +284,9 @@ func (b *commitBarrier) observeSome(progress map[partkey.Key]CopyProgress) {
 			// partition that takes part in a switch is never new, because the destination already has its records.
 			firstCopy := !r.Switched && (!first || r.Stored < 0)
 			st = &lagState{exempt: firstCopy, exemptUntil: unknownEnd}
+			if firstCopy && !first {
+				st.appearedAt = b.observed
+			}
 			b.lagStates[k] = st
 		}
 		st.paused = r.State == Paused

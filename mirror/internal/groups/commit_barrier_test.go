@@ -184,3 +184,18 @@ func TestTheWarningOfAnExemptPartitionEndsWithItsSubject(t *testing.T) {
 		})
 	}
 }
+
+func TestANewPartitionIsWarnedOfOnlyIfItsFirstCopyLasts(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newPipeline(t)
+		delete(r.reach, output)
+		r.after(time.Minute, 10)
+		r.reach[output] = CopyProgress{Stored: -1}
+		r.clock = r.clock.Add(time.Minute)
+		r.process(20)
+		r.after(time.Second, 20)
+		require.Empty(t, r.warnings)
+		r.after(newPartitionTime, 20)
+		require.Contains(t, r.warnings, "still catching up")
+	})
+}

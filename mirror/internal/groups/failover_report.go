@@ -54,7 +54,7 @@ func (s *Sync) summarize(parts partSet, scope func(*Partition) bool) {
 			}
 		})
 	}
-	coverage, _ := s.coverageWarnings()
+	coverage, _ := s.coverageWarnings(s.exemptBehind())
 	warnings := causesOf(coverage)
 	for topic, p := range first {
 		p.report.Names = names[topic].Names()

@@ -64,9 +64,9 @@ func causesOf(warnings []problem.Problem) (causes []string) {
 	return causes
 }
 
-// coverageWarnings returns warnings about groups whose offsets are not copied. It also warns if offsets are copied while some partitions
-// lag, because the applications' output may then be missing. The result denied is true if missing rights are certainly among the causes.
-func (s *Sync) coverageWarnings() (warnings []problem.Problem, denied bool) {
+// coverageWarnings returns warnings about groups whose offsets are not copied. It also warns of the lagging partitions that offsets don't
+// wait for, because the applications' output may be missing there. denied is true if missing rights are certainly among the causes.
+func (s *Sync) coverageWarnings(lagging []partkey.Key) (warnings []problem.Problem, denied bool) {
 	var refused, shares []string
 	for name, g := range s.groups {
 		switch g.reason {
@@ -94,11 +94,11 @@ func (s *Sync) coverageWarnings() (warnings []problem.Problem, denied bool) {
 			Cause: fmt.Sprintf("the source does not tell the offsets of share groups %s, so they are not carried over", quoteSome(shares)),
 		})
 	}
-	if keys := s.exemptBehind(); len(keys) > 0 {
+	if len(lagging) > 0 {
 		warnings = append(warnings, problem.Problem{
 			Title: "group offsets ahead of other partitions",
 			Cause: fmt.Sprintf("partitions %s have failed or are still catching up, and group offsets are copied without waiting for them. "+
-				"After a failover now, an application may not write again what is missing there", quoteSomeKeys(keys)),
+				"After a failover now, an application may not write again what is missing there", quoteSomeKeys(lagging)),
 		})
 	}
 	return warnings, denied
@@ -126,13 +126,25 @@ func (s *Sync) exemptBehind() []partkey.Key {
 	return b.exemptBehind
 }
 
+// newPartitionTime is how long a partition counts as new for [Sync.withoutNewPartitions].
+const newPartitionTime = 10 * time.Second
+
+// withoutNewPartitions leaves out the partitions that have just been created. The verdict is not ready until their copies have caught up
+// anyway. A warning about them would end a sync cycle and a status report later, and so only delay the good verdict.
+func (s *Sync) withoutNewPartitions(keys []partkey.Key) []partkey.Key {
+	return slices.DeleteFunc(slices.Clone(keys), func(k partkey.Key) bool {
+		st := s.barrier.lagStates[k]
+		return st != nil && s.now().Sub(st.appearedAt) < newPartitionTime
+	})
+}
+
 // updateHealth recomputes s.health and the warnings that status shows.
 func (s *Sync) updateHealth() {
 	var warnings []problem.Problem
 	var denied bool
 	var blockedFor time.Duration
 	if s.barrier.running {
-		warnings, denied = s.coverageWarnings()
+		warnings, denied = s.coverageWarnings(s.withoutNewPartitions(s.exemptBehind()))
 	}
 	if denied && !s.health.denied {
 		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0].Cause)

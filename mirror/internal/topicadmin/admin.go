@@ -258,7 +258,7 @@ const partitionsTimeout = 3 * time.Second
 func (a *Admin) hasPartitions(ctx context.Context, topic string, n int) bool {
 	ctx, cancel := context.WithTimeout(ctx, partitionsTimeout)
 	defer cancel()
-	for pauses := backoff.New(10*time.Millisecond, time.Second); ; {
+	for pauses := backoff.New(10*time.Millisecond, 200*time.Millisecond); ; {
 		t, err := ask.Topic(ctx, a.client, topic)
 		if err == nil && len(t.Partitions) >= n {
 			return true
@@ -298,7 +298,7 @@ func (a *Admin) alter(ctx context.Context, topic string, plan topicrules.Plan) e
 func (a *Admin) awaitLeaders(ctx context.Context, topic string, n int) (*kadm.TopicDetail, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	for pauses := backoff.New(10*time.Millisecond, time.Second); ; {
+	for pauses := backoff.New(10*time.Millisecond, 200*time.Millisecond); ; {
 		p, err := ask.Topics(ctx, a.client, topic)
 		if t := p.Topic(topic); t.Err == nil && len(t.Partitions) >= n && allHaveLeaders(t.Partitions) {
 			awaitServing(ctx, p, topic)
