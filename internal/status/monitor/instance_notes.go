@@ -36,6 +36,9 @@ const (
 	detailsBudget = 2000
 	// noteLifetime is how long the ledger keeps the status notes of an instance that is gone. They stay longer if they are still shown.
 	noteLifetime = 10 * time.Minute
+	// reportLifetime is that time for its report. It is as short as soleReportInterval allows. Whenever no newer report covers a partition,
+	// as during a restart, the verdict blames the instance whose old report does.
+	reportLifetime = 2*soleReportInterval + 10*time.Second
 )
 
 // reportCache holds the decoded status reports of all instances, keyed by the ledger note that contains each report. Each report is decoded
@@ -73,7 +76,14 @@ type publisher struct {
 
 func newPublisher(m *Monitor) *publisher {
 	o := &publisher{m: m}
-	o.report = statusPublisher(m, reportNote, ledger.Pace{Unchanged: soleReportInterval}, o.ownsPartitions)
+	o.report = ledger.NewPublisher(reportNote, ledger.PublisherOptions[verdict.Report]{
+		ID:       m.o.ID,
+		View:     m.o.View,
+		Writer:   m.o.Writer,
+		Pace:     ledger.Pace{Unchanged: soleReportInterval},
+		Lifetime: reportLifetime,
+		Keep:     o.ownsPartitions,
+	})
 	o.details = statusPublisher(m, detailsNote, ledger.Pace{Unchanged: detailsInterval, BytesPerSecond: detailsBudget}, o.ownsPartitions)
 	o.refusals = statusPublisher(m, refusedNote, ledger.Pace{Unchanged: detailsInterval}, m.hasRecentRefusals)
 	return o
