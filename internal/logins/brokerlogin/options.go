@@ -80,6 +80,8 @@ func Options(on network.Net, bootstrap []string, sec Security) []kgo.Opt {
 		// kgo sends requests to the leaders in its metadata cache. With kgo's default minimum age of 5 s, new leaders and topics would be
 		// noticed too late.
 		kgo.MetadataMinAge(100 * time.Millisecond),
+		// Many of these clients live for a moment. Each would otherwise ask for a subscription, and push metrics when it closes (KIP-714).
+		kgo.DisableClientMetrics(),
 		kgo.MaxVersions(kconn.ClientVersions()),
 		kgo.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) { return sec.dial(ctx, on, addr) }),
 	}
