@@ -3,6 +3,7 @@ package restore
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"testing"
 
@@ -131,6 +132,33 @@ func TestH3OlderRecordsChangeNothing(t *testing.T) {
 	require.Empty(t, due)
 	require.Error(t, d.all.checkCurrent(&stopped))
 	require.NoError(t, d.all.checkCurrent(&d.record))
+}
+
+func TestDescriptionsEndWithTheirBatches(t *testing.T) {
+	d := &described{t: t, record: ledger.PartitionState{TopicID: ledger.ID{1}}, all: Failovers{}}
+	for n := range int16(5) {
+		at := 500 + 10*int64(n)
+		d.start(n+1, 10_000*int32(n), at, at)
+		d.stopAt(at + 10)
+		d.client()
+	}
+	at := partitionID{topic: ledger.ID{1}}
+	all := slices.Clone(d.all[at])
+	require.Len(t, all, 5)
+
+	due := pendingWrites{}
+	d.all.expire(at, all[1].End-1, due)
+	require.Equal(t, all[1:], d.all[at], "one batch of the second failover is left")
+	require.Equal(t, pendingWrites{all[0].key(): nil}, due)
+
+	d.all.expire(at, d.p, due)
+	require.Equal(t, all[3:], d.all[at], "the newest ones stay in an empty log")
+	require.Empty(t, d.all.withOldFailovers())
+
+	d.all.forgetEndedLogs(at)
+	require.Empty(t, d.all[at][0].Log.Spans)
+	require.NotEmpty(t, all[3].Log.Spans, "a pending write keeps its mapping")
+	require.Same(t, all[4], d.all[at][1])
 }
 
 // A topic without any stamp is found and rebuilt from what an instance has described.

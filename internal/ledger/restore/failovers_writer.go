@@ -32,6 +32,7 @@ type failoverWriter struct {
 	ids       map[string]ledger.ID // the ids of the topics that have descriptions, by name
 	detached  map[string]bool      // detached topics
 	loaded    bool                 // whether the descriptions that the backup topic already contains have been read
+	expiredAt time.Time            // when the last search for expired descriptions began
 }
 
 // BackUpFailovers watches the ledger, and copies each failover's offset mapping to the topic ledger.FailoversTopic. The mapping says which
@@ -59,10 +60,8 @@ func (s Destination) BackUpFailovers(ctx context.Context, rf int, log *slog.Logg
 	creating.Go(func() { s.createTopicEarly(ctx, rf) })
 	failing := false
 	for pauses := backoff.New(200*time.Millisecond, time.Minute); ; {
-		// Only one background job runs at a time, and no job runs during the pause after a failure. The first job reads
-		// ledger.FailoversTopic, to find the failovers that are already backed up. Later jobs write k.pending to that topic.
-		idle := working == nil && pause == nil
-		if idle && (!k.loaded || len(k.pending) > 0) {
+		// Only one background job runs at a time, and no job runs during the pause after a failure.
+		if working == nil && pause == nil {
 			working = k.startJob(ctx, rf)
 		}
 		select {
@@ -117,35 +116,74 @@ func (s Destination) createTopicEarly(ctx context.Context, rf int) {
 	}
 }
 
-// startJob reads the stored descriptions of failovers, or writes the pending descriptions, in the background. The caller must receive a
-// function from the returned channel, and call it to apply the result.
+// job does a failoverWriter's requests in the background. It returns a function that applies the result in the writer's own goroutine.
+type job func(context.Context) (finish func() error)
+
+// startJob starts the job that is due, or returns nil. The caller must receive a function from the returned channel, and call it.
 func (k *failoverWriter) startJob(ctx context.Context, rf int) chan func() error {
+	var run job
+	switch {
+	case !k.loaded:
+		run = k.load
+	case len(k.pending) > 0:
+		run = k.writeJob(rf)
+	case time.Since(k.expiredAt) >= expiryInterval:
+		k.expiredAt = time.Now()
+		run = k.expiryJob()
+	}
+	if run == nil {
+		return nil
+	}
 	done := make(chan func() error, 1)
-	load := !k.loaded
-	some := maps.Clone(k.pending)
 	go func() {
 		ctx, cancel := transit.WithTimeout(ctx, ioTimeout, k.Client)
 		defer cancel()
-		if load {
-			stored, err := ReadFailovers(ctx, k.Client)
-			done <- func() error {
-				if err == nil {
-					k.merge(stored)
-				}
-				return err
-			}
-			return
+		done <- run(ctx)
+	}()
+	return done
+}
+
+// load is the job that finds the failovers which are already backed up.
+func (k *failoverWriter) load(ctx context.Context) func() error {
+	stored, err := ReadFailovers(ctx, k.Client)
+	return func() error {
+		if err == nil {
+			k.merge(stored)
 		}
+		return err
+	}
+}
+
+// writeJob returns a job that writes what is pending now.
+func (k *failoverWriter) writeJob(rf int) job {
+	some := maps.Clone(k.pending)
+	return func(ctx context.Context) func() error {
 		err := some.write(ctx, k.Client, rf)
-		done <- func() error {
+		return func() error {
 			maps.DeleteFunc(k.pending, func(key string, s *Failover) bool {
 				written, ok := some[key]
 				return err == nil && ok && written == s
 			})
 			return err
 		}
-	}()
-	return done
+	}
+}
+
+// expiryJob returns a job that ends the descriptions whose batches are gone, or nil if no description is old enough.
+func (k *failoverWriter) expiryJob() job {
+	names := k.failovers.withOldFailovers()
+	if len(names) == 0 {
+		return nil
+	}
+	return func(ctx context.Context) func() error {
+		starts := readLogStarts(ctx, k.Client, names)
+		return func() error {
+			for at, start := range starts {
+				k.failovers.expire(at, start, k.pending)
+			}
+			return nil
+		}
+	}
 }
 
 // merge adds the failovers that are already backed up in ledger.FailoversTopic to k.failovers, so that they are not written again.
@@ -186,6 +224,7 @@ func (k *failoverWriter) update(topic string, partition int32, p *ledger.Partiti
 	}
 
 	k.failovers.update(p.Record, k.pending)
+	k.failovers.forgetEndedLogs(at)
 	if k.failovers[at] != nil {
 		k.ids[topic] = at.topic
 	}

@@ -218,6 +218,7 @@ func (l *life) weighClusters(ctx context.Context, w weight) error {
 			}
 		}
 		w["transactional ids at "+at.name] = len(ids)
+		w["descriptions of failovers at "+at.name] = len(liveEntries(at, "__lockstep_stops"))
 	}
 	return nil
 }
@@ -237,14 +238,24 @@ func entryKind(key string) string {
 // ledgerEntries returns what a site's ledger has after its compaction, apart from the lists of the last events and of a log's last
 // ids. Those lists have a fixed length, which a short life doesn't reach.
 func ledgerEntries(at *site) map[string]string {
-	const ledger = "__lockstep_ledger"
 	pastIDs := regexp.MustCompile(`"(?:past|sourcePast)":\[[^]]*]`)
 	entries := map[string]string{}
-	for _, p := range at.cluster.PartitionInfos(ledger) {
-		for _, r := range at.cluster.Stored(ledger, p.Partition) {
-			entries[string(r.Key)] = pastIDs.ReplaceAllString(string(r.Value), "")
+	for key, value := range liveEntries(at, "__lockstep_ledger") {
+		if entryKind(key) != "status-events" {
+			entries[key] = pastIDs.ReplaceAllString(value, "")
 		}
 	}
-	maps.DeleteFunc(entries, func(key, value string) bool { return value == "" || entryKind(key) == "status-events" })
+	return entries
+}
+
+// liveEntries returns what a compacted topic has after its compaction.
+func liveEntries(at *site, topic string) map[string]string {
+	entries := map[string]string{}
+	for _, p := range at.cluster.PartitionInfos(topic) {
+		for _, r := range at.cluster.Stored(topic, p.Partition) {
+			entries[string(r.Key)] = string(r.Value)
+		}
+	}
+	maps.DeleteFunc(entries, func(_, value string) bool { return value == "" })
 	return entries
 }
