@@ -61,7 +61,10 @@ func (s *standbyLife) reassign(site *lifeSite) lifeStep {
 				return err == nil && len(topics[topic].Partitions[0].ISR) == len(replicas)
 			})
 		}
-		return brokerEvent("reassignment", topic+" on "+site.name, 2)
+		event := brokerEvent("reassignment", topic+" on "+site.name, 2)
+		// With three brokers, a replica can move only by way of two replicas. A sync at that moment is right to warn.
+		event.warnings = append(event.warnings, "the replication factor is 3 on the source and 2 on the destination")
+		return event
 	}
 }
 
