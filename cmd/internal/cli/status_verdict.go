@@ -152,8 +152,20 @@ func verdictOutput(cmd *cobra.Command, o *monitor.Overview, wide bool) *textOutp
 			a.printf("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text)
 		}
 	}
+	addHiddenTopics(a, v.Mirrors)
 	addWaves(a, o.Waves)
 	return a
+}
+
+// addHiddenTopics tells of deleted topics that can be recovered. They are no problem, but somebody may have deleted them by accident.
+func addHiddenTopics(a *textOutput, mirrors []verdict.Mirror) {
+	n := 0
+	for _, m := range mirrors {
+		n += m.HiddenTopics
+	}
+	if n > 0 {
+		a.printf("The records of %s deleted on the source can be recovered: %s", plural.Of(n, "topic"), problem.Run("diverged list --deleted"))
+	}
 }
 
 // showsAdvice reports whether `lockstep status` prints the verdict's advice (v.Advice) and the command line that goes with it (v.Command).

@@ -21,6 +21,7 @@ func (m *Monitor) addDeletedTopics(byMirror map[string]*verdict.LedgerCounts) ma
 		case c == nil:
 		case deletenote.IsHidden(m.o.View, f.Topic):
 			orphans[f.Topic] = true
+			c.Hidden++
 			if f.Recreated || f.Error != "" {
 				c.Findings.Add("topic", f.Topic, verdict.HiddenCopyInTheWay(f))
 			}

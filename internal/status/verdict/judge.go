@@ -175,6 +175,7 @@ func sumShares(c *LedgerCounts, reports []*Report, now time.Time) *mirrorTotals 
 	j := &mirrorTotals{counts: c, findings: c.findings(), safe: now, groups: GroupSync{Safe: now}}
 	j.Mirror = Mirror{Name: c.Name, WaveOf: c.WaveOf, States: c.states, StoppedTopics: c.stoppedTopics.n, Owners: map[int32]string{}}
 	j.Topics = c.topics.n
+	j.HiddenTopics = c.Hidden
 	j.Partitions = c.measured + c.stopping
 	// Find out which instance measures each mirrored partition. The mirrored partitions are assigned to instances in sets, one set for each
 	// partition of the ledger topic. Each set is attributed to the instance with the newest report that covers it. For partitions that no

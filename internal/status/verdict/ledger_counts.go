@@ -35,6 +35,8 @@ type LedgerCounts struct {
 	Losses []*lossnote.Loss
 	// Replaced is set if a topic was deleted and created again on the source, and the destination still keeps the copy of the old topic.
 	Replaced bool
+	// Hidden counts the deleted topics whose copies are hidden.
+	Hidden int
 	// EmptyFor is how long the mirror has had no partition.
 	EmptyFor time.Duration
 	// FirstCopy is the progress of the partitions that have never caught up with the source. Count computes it. Progressing is set if these

@@ -90,6 +90,8 @@ type Mirror struct {
 	States         map[string]int `json:"states"`
 	StoppedTopics  int            `json:"stopped_topics"`
 	BytesPerSecond float64        `json:"bytes_per_second"`
+	// HiddenTopics counts the deleted topics whose copies topics.undo_for keeps.
+	HiddenTopics int `json:"hidden_topics,omitempty"`
 	// Owners says which instance mirrors which partitions, according to the newest status reports. The mirrored partitions are assigned in
 	// sets, one set for each partition of the ledger topic. The key is the number of that ledger partition.
 	Owners   map[int32]string `json:"-"`

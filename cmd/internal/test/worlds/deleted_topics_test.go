@@ -170,6 +170,7 @@ func TestADeletedTopicIsHiddenAndThenDeleted(t *testing.T) {
 		l.staysReady(70 * time.Second)
 		require.NotContains(l, l.run(standby, "switch --check --to standby"), "gone")
 		require.NotContains(l, l.run(standby, "describe"), "gone")
+		require.Contains(l, l.run(primary, "status"), "1 topic deleted on cluster primary can be recovered: `lockstep diverged list --deleted")
 		require.Contains(l, l.run(standby, "describe --topic gone"), "diverged export --deleted --topic gone")
 		require.Contains(l, l.run(primary, "diverged list --deleted"), "Lockstep keeps the records of 1 deleted topic.")
 		require.Empty(l, l.run(primary, "diverged export --all"), "an import after a failover must not bring the records back")
