@@ -73,6 +73,7 @@ func (lc *Local) Run(ctx context.Context) {
 	var loops sync.WaitGroup
 	loops.Go(func() { lc.restoreConfigs(ctx) })
 	loops.Go(func() { lc.archiveLoop(ctx) })
+	loops.Go(func() { lc.lateNotesLoop(ctx) })
 	lc.reconcileLoop(ctx)
 	loops.Wait()
 }

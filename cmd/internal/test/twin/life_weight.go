@@ -205,10 +205,6 @@ func (l *life) weighClusters(ctx context.Context, w weight) error {
 				ids[strings.Split(key, ".")[1]] = true
 				continue
 			}
-			if kind == "late" && strings.Contains(key, "/lasting") {
-				// A partition has this one note or none, depending on whether a look at the former source came between two switches.
-				continue
-			}
 			w["keys of "+kind+" at "+at.name]++
 			if kind == "needs" {
 				// The note also fills up with the APIs that each front happens to see, and with a few examples of clients for each.
