@@ -185,7 +185,7 @@ func (b Book) Switch(t int64) (Book, error) {
 	visible, n := b.Log, b.Shadow.Log
 	end := visible.Open().VStart
 	t = min(t, end)
-	chain := visible.Chain.Truncate(t)
+	chain := visible.ChainBelow(t)
 	for _, e := range n.Chain {
 		switch {
 		case e.Start >= t:

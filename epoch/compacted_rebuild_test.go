@@ -551,3 +551,12 @@ func TestH15SwitchWithATruncationIsAnew(t *testing.T) {
 		require.Equal(t, keep, err != nil)
 	}
 }
+
+func TestARebuildOfAnEmptiedCopyKeepsItsLastEpoch(t *testing.T) {
+	emptied := &Log{Spans: []Span{{Kind: Mirrored, Gen: 1, VStart: 16, PStart: 20, PEnd: -1}}, Start: 16, Chain: Chain{{Epoch: 7, Start: 16}}}
+	b, err := Book{Log: emptied}.Beside(ShadowStart{From: 16, Target: 16, PEnd: 20, Gen: 2})
+	require.NoError(t, err)
+	b, err = b.Switch(16)
+	require.NoError(t, err)
+	require.Equal(t, emptied.Chain, b.Log.Chain, "a failback would take the other cluster's last records for diverged")
+}
