@@ -16,6 +16,8 @@ type partitionIndex struct {
 	ids        topicIDIndex // the destination's own topic ids
 	aliases    topicIDIndex // the other ids of the same topics: their ids on the source, and the ids that the proxy shows to clients
 	topicCount atomic.Int64 // the number of topics with a ledger entry
+	// changes counts the changes of all partitions. The topics' versions come from it, so that none repeats when a name is used again.
+	changes uint64
 
 	notes         noteCache
 	topicsChanged chan struct{} // signalled by View.NotifyTopicsChanged
@@ -116,11 +118,31 @@ func (x *partitionIndex) add(sl *partitionSlot) {
 	slots[sl.partition].Store(sl)
 }
 
+// dropIfEmpty removes a topic of which the ledger has nothing left. Otherwise each name that was ever used would take memory for good.
+func (x *partitionIndex) dropIfEmpty(topic string) {
+	t := x.topic(topic)
+	if t == nil || t.entries.Load() > 0 {
+		return
+	}
+	slots := *t.slots.Load()
+	for i := range slots {
+		sl := slots[i].Load()
+		if sl != nil && sl.hasCommandOrCheckpoint() {
+			return
+		}
+	}
+	sh := x.shard(topic)
+	n := maps.Clone(*sh.Load())
+	delete(n, topic)
+	sh.Store(&n)
+}
+
 // update adjusts the index after a partition's snapshot has changed. It reports whether the set of topics or the set of their ids has
 // changed.
 func (x *partitionIndex) update(sl *partitionSlot, before, after *Partition) (changed bool) {
 	t := x.topic(sl.topic)
-	t.version.Add(1)
+	x.changes++
+	t.version.Store(x.changes)
 	if had, has := before != nil, after != nil; had != has {
 		switch {
 		case has && t.entries.Add(1) == 1:

@@ -138,6 +138,11 @@ func (s *partitionSlot) setCheckpoint(c *Checkpoint, err error) {
 	s.cpErr = err
 }
 
+// hasCommandOrCheckpoint reports whether the ledger has an entry that may exist without the partition's state, even an unreadable one.
+func (s *partitionSlot) hasCommandOrCheckpoint() bool {
+	return s.command != nil || s.commandErr != nil || s.checkpoint != nil || s.cpErr != nil
+}
+
 // setLost replaces the partition's state with [ErrLost], because the ledger topic has lost the entry.
 func (s *partitionSlot) setLost() {
 	if s.state != nil || s.stateErr != nil {

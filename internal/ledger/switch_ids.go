@@ -103,10 +103,11 @@ type TopicIDs struct {
 
 // TopicIDs returns a topic's ids. Both are zero unless the topic is mirrored.
 func (v *View) TopicIDs(topic string) (ids TopicIDs) {
-	if !v.HasTopic(topic) {
+	t := v.index.topic(topic)
+	if t == nil || t.entries.Load() == 0 {
 		return ids
 	}
-	if own := v.index.topic(topic).ownID.Load(); own != nil {
+	if own := t.ownID.Load(); own != nil {
 		if _, named := v.index.byID(*own); named {
 			ids.Own = *own
 		}

@@ -280,8 +280,8 @@ func (v *View) EachOf(topic string, f func(*Partition)) {
 	}
 }
 
-// TopicVersion returns a number that rises whenever the state, the checkpoint or the command of one of a topic's partitions changes. It
-// takes no lock.
+// TopicVersion returns a new number whenever the state, the checkpoint or the command of one of a topic's partitions changes, and 0 if
+// the ledger has none of these. It takes no lock.
 func (v *View) TopicVersion(topic string) uint64 {
 	if t := v.index.topic(topic); t != nil {
 		return t.version.Load()
@@ -466,6 +466,11 @@ func (v *View) publish(add []*partitionSlot, touched map[*partitionSlot]bool) {
 	topicsChanged := false
 	for sl, was := range before {
 		topicsChanged = v.index.update(sl, was, sl.cur.Load()) || topicsChanged
+	}
+	for sl := range touched {
+		if sl.cur.Load() == nil {
+			v.index.dropIfEmpty(sl.topic)
+		}
 	}
 	if topicsChanged {
 		v.version.Add(1)

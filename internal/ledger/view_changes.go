@@ -1,18 +1,21 @@
 package ledger
 
-import "github.com/lockstep-kafka/lockstep/internal/ctxsync"
+import (
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+)
 
 // ChangeFeed is a subscription to changes in the ledger. It reports the mirrored partitions that have a new state or a new command, so that
 // the subscriber need not scan all partitions. It ignores checkpoints.
 type ChangeFeed struct {
 	v       *View
 	wake    chan struct{}
-	changed map[*partitionSlot]bool // guarded by View.mu
+	changed map[partkey.Key]bool // guarded by View.mu
 }
 
 // NewChangeFeed returns a feed of the changes from now on.
 func (v *View) NewChangeFeed() *ChangeFeed {
-	f := &ChangeFeed{v: v, wake: make(chan struct{}, 1), changed: map[*partitionSlot]bool{}}
+	f := &ChangeFeed{v: v, wake: make(chan struct{}, 1), changed: map[partkey.Key]bool{}}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.feeds[f] = true
@@ -34,10 +37,10 @@ func (f *ChangeFeed) Wake() <-chan struct{} { return f.wake }
 func (f *ChangeFeed) Take(with func(topic string, partition int32, p *Partition)) {
 	f.v.mu.Lock()
 	list := f.changed
-	f.changed = map[*partitionSlot]bool{}
+	f.changed = map[partkey.Key]bool{}
 	f.v.mu.Unlock()
-	for sl := range list {
-		with(sl.topic, sl.partition, sl.cur.Load())
+	for k := range list {
+		with(k.Topic, k.Partition, f.v.Partition(k.Topic, k.Partition))
 	}
 }
 
@@ -45,7 +48,7 @@ func (f *ChangeFeed) Take(with func(topic string, partition int32, p *Partition)
 func (f *ChangeFeed) add(touched map[*partitionSlot]bool) {
 	for sl, notOnlyCheckpoint := range touched {
 		if notOnlyCheckpoint {
-			f.changed[sl] = true
+			f.changed[partkey.Of(sl.topic, sl.partition)] = true
 		}
 	}
 	if len(f.changed) == 0 {
