@@ -27,6 +27,9 @@ func (c *Cluster) CompactLogs() {
 		start := field(log, "logStartOffset").Int()
 		compact(fake.UnsafePointer(), log.UnsafePointer(), topic)
 		field(log, "logStartOffset").SetInt(start)
+		// The aborted batches are gone. kfake also drops their markers, but not its index of them, as a broker does. A consumer would
+		// take the producer's later batches for aborted.
+		field(log, "abortedTxns").SetZero()
 	})
 }
 
