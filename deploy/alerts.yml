@@ -289,7 +289,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Something writes to mirrored topic {{ $labels.topic }} past the proxy
-          description: Clients never see those records; `lockstep diverged list` finds them. One or two such batches after a change of instances are delayed writes of the former owner, and do no harm.
+          description: Clients never see those records; `lockstep diverged list` finds them.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/rights.md#rights-of-locksteps-own-users
       - alert: LockstepAclsNotInStep
         expr: |-

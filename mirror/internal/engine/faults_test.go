@@ -416,7 +416,7 @@ func TestForeignWriteIsCounted(t *testing.T) {
 	})
 }
 
-func TestLateMarkersAreNoForeignWrite(t *testing.T) {
+func TestLateMarkersAndDelayedWritesAreNoForeignWrite(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
 		r.write(0, rawBatch{base: 0, n: 1})
@@ -437,6 +437,13 @@ func TestLateMarkersAreNoForeignWrite(t *testing.T) {
 		}
 		marker := rawBatch{n: 1, pid: 7, txn: true, control: true, abort: true}
 		mirrorBehind(marker, true)
+		mirrorBehind(marker, false)
+		r.dst.with("t", 0, func(l *fakeLog) {
+			// The mirror's first batch arrives again and again.
+			for range 10 {
+				l.land(slices.Clone(l.batches[0]))
+			}
+		})
 		mirrorBehind(marker, false)
 		p := r.eng.Partition("t", 0)
 		eventually(t, "examined", func() bool { return p.pipe.Needs().Chore == nil })

@@ -67,7 +67,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			"mirror", "topic"),
 		gens: vec("generations_total", "New generations by cause.", "mirror", "topic", "cause"),
 		foreign: vec("foreign_batches_total",
-			"Times that something that this instance had not written was found before a batch.", "mirror", "topic"),
+			"Times that batches were found in a copy that a client had written at the brokers.", "mirror", "topic"),
 		lateCopies: vec("late_copies_total", "Copies of compacted topics that took longer than the source keeps tombstones.",
 			"mirror", "topic"),
 		gaps:        vec("gaps_total", "Times that the source's retention passed the mirror.", "mirror", "topic"),

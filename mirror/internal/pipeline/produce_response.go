@@ -37,8 +37,8 @@ type writeProgress struct {
 	// maxVisible is an offset above which no record was ever shown to clients. It is -1 until this instance has fetched the partition from
 	// the source.
 	maxVisible int64
-	// unexamined is a short range of offsets that the mirror didn't write. It has yet to be read, to see whether it has records or just
-	// harmless transaction markers.
+	// unexamined is a range of offsets that the pipeline didn't write. It has yet to be read, to see whether a client has written
+	// records there.
 	unexamined      *ForeignRange
 	foreign         *ForeignRange  // the newest range of offsets that somebody other than the mirror has written
 	produceFailures int            // refused writes in a row

@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
@@ -15,22 +16,22 @@ import (
 type ForeignRange struct{ From, To, V int64 }
 
 // If a batch lands at a higher offset than expected, somebody may be writing directly to the destination's brokers, which raises an alarm.
-// But the offsets in between may be harmless abort markers. Clients can leave open transactions on a cluster when they move away, and the
-// coordinator may abort those after a failback has made the log a copy. So if at most fewMarkers offsets lie in between, they are read
-// first, and raise no alarm if all are markers.
-const (
-	fewMarkers = 8
-	// examineWait is the timeout for reading such a range, because the other work of the partition's goroutine waits meanwhile.
-	examineWait = time.Second
-)
+// But the offsets in between are read first, because two kinds of batches are harmless:
+//   - Abort markers. Clients can leave open transactions on a cluster when they move away, and the coordinator may abort those after a
+//     failback has made the log a copy.
+//   - The mirror's own delayed writes, from before a lost connection, an election or a change of instances. They have a stamp.
 
-// handleForeignRange handles a range of the destination's log that the mirror didn't write. A long range is logged and counted in the
-// metrics at once. A short range is read first, because it may contain only harmless transaction markers. mu is held.
+// examineWait is the timeout for reading such a range, because the other work of the partition's goroutine waits meanwhile.
+const examineWait = time.Second
+
+var errDirectWrite = errors.New("a client has written the batch")
+
+// handleForeignRange has the partition's goroutine read a range of the destination's log that the pipeline didn't write. mu is held.
 func (p *Pipeline) handleForeignRange(s *ForeignRange) {
 	p.foreign = s
-	if p.unexamined != nil || s.To-s.From > fewMarkers {
-		p.countForeignWrite(s)
-		return
+	if waiting := p.unexamined; waiting != nil {
+		// The mirror's batches between the two ranges do no harm.
+		s = &ForeignRange{From: min(waiting.From, s.From), To: s.To, V: s.V}
 	}
 	p.unexamined = s
 	p.wake()
@@ -42,7 +43,7 @@ func (p *Pipeline) countForeignWrite(s *ForeignRange) {
 }
 
 // countUnexamined is called at a failover. If offsets that the mirror didn't write still wait to be checked, it reports them as a direct
-// write to the brokers. They may be harmless markers, but a needless alarm is better than a missed one. mu is held.
+// write to the brokers. They may be harmless, but a needless alarm is better than a missed one. mu is held.
 func (p *Pipeline) countUnexamined() {
 	if p.unexamined != nil {
 		p.countForeignWrite(p.unexamined)
@@ -50,8 +51,7 @@ func (p *Pipeline) countUnexamined() {
 	}
 }
 
-// examine reads p.unexamined, a short range of the destination's log that the mirror didn't write. Unless the range proves to contain only
-// transaction markers, examine reports it as a direct write to the brokers.
+// examine reads p.unexamined. Unless the range proves harmless, examine reports it as a direct write to the brokers.
 func (p *Pipeline) examine(ctx context.Context) error {
 	p.mu.Lock()
 	s, dst := p.unexamined, p.dst
@@ -62,17 +62,16 @@ func (p *Pipeline) examine(ctx context.Context) error {
 	}
 	ctx, cancel := transit.WithTimeout(ctx, examineWait)
 	defer cancel()
-	var markers int64
 	err := p.ws.DestPool.With(ctx, dst.Addr, func(c *kconn.Conn) error {
-		markers = 0
 		return conns.ReadBatches(ctx, c, dst.Target(p.topic, p.partition), s.From, s.To, func(b protocol.Batch) error {
-			if b.IsControl() {
-				markers++
+			_, stamped := b.ReadStamp()
+			if stamped || b.IsControl() {
+				return nil
 			}
-			return nil
+			return errDirectWrite
 		})
 	})
-	if err != nil || markers < s.To-s.From {
+	if err != nil {
 		p.countForeignWrite(s)
 	}
 	return nil
