@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -80,6 +81,7 @@ func twoBrokers(t *testing.T) [2]string {
 type named struct {
 	brokers          [2]string
 	site, mirrorKeys string
+	topicKeys        string
 	readOnly         bool
 	mayWait          bool // it may not get ready yet
 }
@@ -91,11 +93,11 @@ func startNamed(t *testing.T, on network.Net, n named) instance {
 	c, err := config.Parse(fmt.Appendf(nil, `
 listeners: [{address: %q, broker_ports: "%d-%d"}]
 clusters: [{name: primary, bootstrap: [%q], read_only: %[9]t}, {name: standby, bootstrap: [%[5]q]}]
-mirrors: [{name: dc1, topics: {include: ['orders.*']}, metadata_refresh: 1s, retry_backoff_max: 1s%[8]s}]
+mirrors: [{name: dc1, topics: {include: ['orders.*']%[10]s}, metadata_refresh: 1s, retry_backoff_max: 1s%[8]s}]
 admin: {address: %[6]q}
 instance: {site: %[7]s, id: %[7]s-1}
 limits: {drain_timeout: 100ms}
-`, ports.Addr(0), ports.First+2, ports.First+3, n.brokers[0], n.brokers[1], ports.Addr(1), n.site, n.mirrorKeys, n.readOnly))
+`, ports.Addr(0), ports.First+2, ports.First+3, n.brokers[0], n.brokers[1], ports.Addr(1), n.site, n.mirrorKeys, n.readOnly, n.topicKeys))
 	require.NoError(t, err)
 	ready, done := make(chan struct{}), make(chan error, 1)
 	go func() {
@@ -236,6 +238,21 @@ func TestProtectedTopicsAreNamed(t *testing.T) {
 
 	link.SetDown(false)
 	o.Shows(badge, "^Protected$")
+}
+
+func TestADeletedTopicThatCanBeRecoveredIsShown(t *testing.T) {
+	o := operator{testbrowser.Start(t), t}
+	only := startNamed(t, network.OS{}, named{brokers: twoBrokers(t), site: "standby", topicKeys: ", undo_for: 7d"})
+	adm := kadm.NewClient(fakekafka.ClientAt(t, []string{only.front}))
+	_, err := adm.CreateTopic(t.Context(), 1, 1, nil, "orders-old")
+	require.NoError(t, err)
+	o.Open("http://" + only.admin)
+	o.Shows("#verdict h1", fmt.Sprintf(ready, 2))
+
+	_, err = adm.DeleteTopic(t.Context(), "orders-old")
+	require.NoError(t, err)
+	o.Shows("[data-kind=hidden-topics]", "^The records of 1 deleted topic can be recovered: lockstep diverged list --deleted$")
+	o.Shows("#verdict .good h1", fmt.Sprintf(ready, 1))
 }
 
 func TestAReadOnlyClusterIsShownByName(t *testing.T) {

@@ -116,6 +116,11 @@ function check(o, m) {
   return front && h('div.strip', h('h3', front.verdict), h('p.note', `Checked at ${clock(front.at)}.`), gates(front, wayOf(o.clusters, m.name) ?? o.way));
 }
 
+// Deleted topics are no problem, but somebody may have deleted them by accident.
+const hiddenTopics = (m) => m.hidden_topics > 0 && h('p.strip.note', { 'data-kind': 'hidden-topics' },
+  `The records of ${plural(m.hidden_topics, 'deleted topic')} can be recovered: `,
+  h('code', 'lockstep diverged list --deleted'));
+
 // A wave without topics has nothing to lose, and so no verdict.
 const readers = (o, w) => h('article.card.mirror', h('div.bar', heading(w.name, w), w.copy === 'no_topics' && h('span.note', 'has no topics')), check(o, w));
 
@@ -133,6 +138,7 @@ function mirror(o, m, mayAct, wave) {
     o.clusters ? bothSites(o, m) : flow(o, m, over),
     h('div.charts', chartOf('rate', 'Throughput', m.bytes_per_second, rates), chartOf('loss', 'Lag: what a failover loses at most', m.loss_seconds, times)),
     check(o, m),
+    hiddenTopics(m),
     (drill || m.state === 'ready') && h('p.strip.drill', drill
       ? [badge(drill.passed ? 'good' : 'warn', drill.passed ? 'Drill passed' : 'Drill failed'), ` ${clock(drill.at)}: ${drill.text}`]
       : h('span.note', 'This failover has never been rehearsed. ', h('code', o.clusters && !wave ? 'lockstep drill' : `lockstep drill --mirror ${m.name}`), ' does that while clients go on.')));
