@@ -30,6 +30,13 @@ func TestSimPipelines(t *testing.T) {
 	))
 }
 
+// A commit is stuck on a broken link when its client goes. The first switch may have to wait for it, and a later one must succeed (W7).
+func TestSimSwitchAfterAnUnansweredWrite(t *testing.T) {
+	s := simulation(t)
+	s.Run(t, s.MustParse(t, "sites peer far zero waves acks1 hasty rash pipes @1: lull 962; move shop; lull 249; move readers; wait 1; "+
+		"aim app; mute peer-1 old; wait 523; elect old; wait 2966; switch"))
+}
+
 func TestSimWithZeroLoss(t *testing.T) {
 	s := simulation(t)
 	s.Run(t, s.MustParse(t, withZeroLoss()...))

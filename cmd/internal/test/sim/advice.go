@@ -69,8 +69,8 @@ func (r *run) followAdvice(ctx context.Context, before triedCommands, blockers [
 	return nil
 }
 
-// switchWhenReady runs a switch that the check has just called ready, and expects it to succeed. The only accepted obstacle is an open
-// transaction that a client keeps open on purpose, or has abandoned during a fault. In that case, switchWhenReady retries.
+// switchWhenReady runs a switch that the check has just called ready, and expects it to succeed. It accepts two obstacles, after which it
+// retries: an open transaction (excuseOpenTxn), and a write whose outcome a front can't know yet (excuseUnansweredWrite).
 func (r *run) switchWhenReady(ctx context.Context, at *instance, line string) error {
 	return plot.Poll(ctx, time.Second, func() error {
 		began := time.Now()
@@ -84,10 +84,10 @@ func (r *run) switchWhenReady(ctx context.Context, at *instance, line string) er
 			return nil
 		}
 		err := plot.Faultf("a switch that was ready is "+rep.Outcome, "%s", rep.Why)
-		if !r.excuseOpenTxn(began, rep) {
-			return plot.Final(err)
+		if r.excuseOpenTxn(began, rep) || r.excuseUnansweredWrite(began, rep) {
+			return err
 		}
-		return err
+		return plot.Final(err)
 	})
 }
 
@@ -99,6 +99,23 @@ func (r *run) excuseOpenTxn(began time.Time, rep operator.SwitchReport) bool {
 		return false
 	}
 	r.Count(plot.Excuses, "a switch is given up for a transaction that its client has left open", 1)
+	return true
+}
+
+// excuseUnansweredWrite reports whether a switch was given up because a front still waited for a write that a broken link had left
+// unanswered. If so, it counts the excuse.
+//
+// When the client of such a write has gone, the front resets the broker connection (W21). It then can't learn when the broker has handled
+// the write, so it waits for a fixed time, which is longer than the default of --max-pause (W7).
+func (r *run) excuseUnansweredWrite(began time.Time, rep operator.SwitchReport) bool {
+	const fixedWait = 10 * time.Second // the default of limits.handshake_timeout
+	if !r.disturbances.anySince(began.Add(-fixedWait), causedBy("cut", "mute")) {
+		return false
+	}
+	if !strings.Contains(rep.Why, "a broker has not answered its clients") {
+		return false
+	}
+	r.Count(plot.Excuses, "a switch is given up for a write that a broken link has left unanswered", 1)
 	return true
 }
 
