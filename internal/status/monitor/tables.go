@@ -207,6 +207,9 @@ func (m *Monitor) ownTables() *Tables {
 		if ledger.IsDrillTopic(p.Topic) {
 			continue
 		}
+		if deletenote.IsHidden(m.o.View, p.Topic) && troubles.of(p).Title == "" {
+			continue // A hidden copy is no problem unless the verdict says so, and its row would warn for as long as the copy is kept.
+		}
 		row := PartitionRow{
 			Topic:          p.Topic,
 			Partition:      p.Partition,

@@ -253,6 +253,7 @@ func TestADeletedTopicThatCanBeRecoveredIsShown(t *testing.T) {
 	require.NoError(t, err)
 	o.Shows("[data-kind=hidden-topics]", "^The records of 1 deleted topic can be recovered: lockstep diverged list --deleted$")
 	o.Shows("#verdict .good h1", fmt.Sprintf(ready, 1))
+	o.Shows("#table [data-topic]", "^orders$")
 }
 
 func TestAReadOnlyClusterIsShownByName(t *testing.T) {
