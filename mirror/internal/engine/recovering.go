@@ -378,8 +378,9 @@ func (p *recovering) nextLog(
 		p.mu.Unlock()
 	}
 	if p.compacted && got.Dead.Any() && !r.hasRestart {
-		// The log cleaner would keep the hidden batches in place of visible records (H1), so the log is rebuilt.
-		p.slog.Warn("on this compacted topic hidden batches follow mirrored records, and compaction would keep them instead",
+		// The log cleaner would keep the hidden batches in place of visible records (H1), so the log is rebuilt. The rebuild has its
+		// own warning. Its cause needs none, because the mirror's own batches are hidden after an ordinary election on the destination.
+		p.slog.Info("on this compacted topic hidden batches follow mirrored records, and compaction would keep them instead",
 			"copies", got.Dead.SameBelow, "other", got.Dead.Foreign)
 		r.force = true
 		r.rebuild = r.rebuild.merge(&rebuildRequest{keep: got.Dead.Foreign == 0 && got.Dead.LowestV >= 0, from: got.Dead.LowestV})

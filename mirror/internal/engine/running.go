@@ -69,9 +69,10 @@ func (p *running) storeEpoch(ctx context.Context) error {
 	}
 	if end := p.pipe.Snapshot().Tail.VEnd; p.compacted && end < p.uncopiedEnd {
 		// The compacted log has hidden batches that reach up to p.uncopiedEnd. Mirroring the same records would have made them harmless.
-		// But the source's next batch has a new leader epoch, so the source has lost these records, and they will never be mirrored. That
-		// holds even if the next batch is only a transaction marker.
-		p.slog.Warn("on this compacted topic hidden batches hold records that the source has lost, "+
+		// But the source's next batch, even if it is only a transaction marker, has a leader epoch that the log's history lacks. So the
+		// source may have lost these records, which would then never be mirrored. That is not certain, because the recovery that hid the
+		// batches has also shortened the history. An election on the destination can cause this, so the source is not blamed.
+		p.slog.Info("on this compacted topic hidden batches hold records that may not be mirrored again, "+
 			"and compaction would keep them instead of mirrored ones",
 			"from", end, "to", p.uncopiedEnd)
 		p.requestRecovery(recoveryRequest{why: "dead_behind", force: true, rebuild: &rebuildRequest{}})

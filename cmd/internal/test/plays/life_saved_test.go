@@ -26,6 +26,9 @@ func TestSavedLives(t *testing.T) {
 		// Two deletions past the fronts stay harmless when clients delete most other topics, and the copies stay hidden at a switch.
 		": create t1 1; create t2 1; write t1 0 1; look; direct-delete t1; direct-delete t2; wait 70; delete lasting1; delete lasting2; "+
 			"delete lasting3; look; switch",
+		// An election on the copy hides a compacted topic's newest batch, whose records a client then deletes.
+		": create t1 1; config t1 cleanup.policy=compact,delete; write t1 0 3; look; elect used; wait 3; elect copy; write t1 0 4; "+
+			"trim t1 0 7; write t1 0 1; look; switch",
 		// A source that comes back empty.
 		"acls: create t1 2; config t1 retention.ms=-1; write t1 1 3; commit g1 t1 1 2; switch; write t1 0 2; wipe",
 	))
