@@ -192,7 +192,12 @@ func (l *life) trim(ctx context.Context, s plot.Step) error {
 		return l.skip(s, "no record would stay")
 	}
 	copied := storedValues(l.copy, topic)
-	if slices.ContainsFunc(records[:stays], func(r oracle.Rec) bool { return !copied[string(r.Value)] }) {
+	mustBeCopied := records[:stays]
+	if stays == 0 || records[stays-1].Offset+1 < records[stays].Offset {
+		// Aborted records or markers may come last. They are never copied, so only a later record shows that the mirror has fetched them.
+		mustBeCopied = records[:stays+1]
+	}
+	if slices.ContainsFunc(mustBeCopied, func(r oracle.Rec) bool { return !copied[string(r.Value)] }) {
 		// Lockstep can't tell such a deletion from a retention that outruns the mirror, and rightly warns for an hour.
 		return l.skip(s, "the copy lacks some of the records")
 	}
