@@ -5,11 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
@@ -59,12 +57,7 @@ func (s *runningMirror) fetchSnapshot(ctx context.Context) (*topics.Snapshot, er
 		for _, addr := range s.engine.LeadersToDial(clusterOf(l.Metadata)) {
 			s.m.wg.Go(func() { s.engine.SourcePool().Warm(s.m.life, addr) })
 		}
-		var configErr error
-		l.Configs, configErr = topicadmin.Configs(gctx, kadm.NewClient(s.clientForSlowRequests()), sortedKeys(l.Found)...)
-		if l.Configs == nil {
-			return configErr // If only some configs are missing, the sync reports each topic that lacks them.
-		}
-		return nil
+		return l.ReadConfigs(gctx, s.clientForSlowRequests())
 	})
 	if err := g.Wait(); err != nil {
 		return nil, err

@@ -9,6 +9,7 @@
 //
 //   - lifecycle_rule.go: [Next], the pure function that decides what to do with a topic. lifecycle.go and metadata.go gather its input.
 //   - syncer.go, sync.go: the sync loop, and one sync of the topics that the source lists. admin.go sends the sync's requests.
+//   - snapshot.go: that list, with the topics' configs.
 //   - sync_partial.go: syncs that cover only the waiting topics.
 //   - ledger_entries.go, id.go: a partition's first ledger entry, and the topic id that clients see.
 //   - begin_at.go: copies that begin at the source's end or at a given time.

@@ -21,7 +21,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
@@ -100,8 +99,7 @@ func (h standIn) TakeSnapshot(ctx context.Context) (*Snapshot, error) {
 	}
 	l.Listed = time.Now()
 	l.Found, l.Skipped = h.r.Select(all.Topics)
-	l.Configs, err = topicadmin.Configs(ctx, h.r.src, sortedKeys(l.Found)...)
-	return l, err
+	return l, l.ReadConfigs(ctx, h.r.o.Client)
 }
 
 func (h standIn) Warn(byTopic map[string][]string) {

@@ -68,11 +68,9 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	}
 
 	old := was.Topics
-	unproxied := l.Unproxied
-	src := l.Configs
 	s.publish(func(st *State) {
 		st.Cluster = l.Cluster
-		st.Unproxied = unproxied
+		st.Unproxied = l.Unproxied
 	})
 	s.host.SyncStarted(l)
 	names := sortedKeys(found)
@@ -99,7 +97,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 			continue
 		}
 
-		t := &Topic{Source: found[name], Configs: src[name]}
+		t := &Topic{Source: found[name], Configs: l.Configs[name]}
 		next[name] = t
 		// The last sync left the destination's topic (Dest) ready for writes.
 		wasReady := prev != nil && prev.Err == nil && prev.Dest != nil
@@ -109,12 +107,8 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 			t.Dest = prev.Dest
 		}
 		g.Go(func() error {
-			t.Err = s.syncTopic(ctx, t, src[name], known, unproxied, l.Listed)
-			switch {
-			case !isNewFailure(prev, t):
-			case errors.Is(ctx.Err(), context.Canceled):
-				t.Err = ctx.Err() // The error may name the shutdown only in words.
-			case s.changedSinceListed(ctx, found[name]):
+			t.Err = s.syncTopic(ctx, t, known, l)
+			if isNewFailure(prev, t) && s.mayHaveChanged(ctx, found[name]) {
 				t.Err = ErrPending
 				s.RequestSync()
 			}
@@ -210,14 +204,9 @@ func (s *Syncer) checkUnlisted(ctx context.Context, old, next map[string]*Topic)
 // ledgerLost is the reason for refusing a topic whose entries were in a ledger that has been lost.
 const ledgerLost = "ledger_lost"
 
-func (s *Syncer) syncTopic(
-	ctx context.Context,
-	t *Topic,
-	src, known topicrules.Configs,
-	unproxied map[string]bool,
-	listed time.Time,
-) error {
+func (s *Syncer) syncTopic(ctx context.Context, t *Topic, known topicrules.Configs, snapshot *Snapshot) error {
 	name := t.Source.Topic
+	listed := snapshot.Listed
 	switch {
 	case s.local.View.Lost(name):
 		// The topic's ledger entries are lost, so it is unknown whether the topic has failed over. If it has, the source's retention or
@@ -226,10 +215,10 @@ func (s *Syncer) syncTopic(
 		return refuse(ledgerLost, "topic %s is refused, because %w", name, &ledger.LostError{})
 	case t.Source.Err != nil:
 		return refuse("source_topic", "topic %s can't be used on the source: %w", name, t.Source.Err)
-	case unproxied[name]:
+	case snapshot.Unproxied[name]:
 		return refuse(fault.BareMirror, "topic %s: %w", name, chunks.ErrBareMirror)
-	case src == nil:
-		return refuse("describe_configs", "the configs of topic %s can't be read on the source: grant DescribeConfigs on it", name)
+	case t.Configs == nil:
+		return snapshot.missingConfigs(name)
 	}
 	if was := s.sourceInLedger(name); was != "" && s.State().Cluster != was {
 		return refuse("source_cluster_changed",
@@ -324,11 +313,23 @@ func isNewFailure(prev, now *Topic) bool {
 // isOrdinary reports whether err keeps a topic from being mirrored for a reason that needs no operator.
 func isOrdinary(err error) bool { return IsExpectedRefusal(err) || errors.Is(err, errArchiving) }
 
-// changedSinceListed reports whether the source's topic has been deleted, replaced or given more partitions since a snapshot listed it.
+// mayHaveChanged reports whether the source's topic may have been deleted, replaced or given more partitions since a snapshot listed it.
 // Another instance may already have followed that change, so an error that comes from the older snapshot says nothing.
-func (s *Syncer) changedSinceListed(ctx context.Context, listed kadm.TopicDetail) bool {
-	was := IDAndCount{ID: ledger.ID(listed.ID), Partitions: int32(len(listed.Partitions))}
-	switch CompareNow(ctx, s.o.Client, listed.Topic, was) {
+func (s *Syncer) mayHaveChanged(ctx context.Context, listed kadm.TopicDetail) bool {
+	now, err := ask.Topics(ctx, s.o.Client, listed.Topic)
+	switch {
+	case errors.Is(ctx.Err(), context.Canceled):
+		return true // The mirror is shutting down, and whoever syncs next looks again.
+	case ctx.Err() != nil:
+		return false // The sync has run out of time, which is worth reporting.
+	case err != nil:
+		return true // If the source stays unreachable, the next snapshot fails and reports that.
+	}
+	have, sure := listingOf(now)(listed.Topic)
+	if !sure {
+		return false
+	}
+	switch compare(have, ledger.ID(listed.ID), int32(len(listed.Partitions))) {
 	case Absent:
 		return listed.Err == nil
 	case Other, Grown:

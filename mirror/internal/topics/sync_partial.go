@@ -89,7 +89,7 @@ func (s *Syncer) syncConfigsOnly(ctx context.Context, l *Snapshot) bool {
 		t := &Topic{Source: next[name].Source, Configs: configs[name], Dest: next[name].Dest}
 		next[name] = t
 		g.Go(func() error {
-			if s.syncTopic(ctx, t, t.Configs, known, l.Unproxied, l.Listed) != nil || t.configSync.at.IsZero() {
+			if s.syncTopic(ctx, t, known, l) != nil || t.configSync.at.IsZero() {
 				doubt.Store(true)
 			}
 			return nil

@@ -330,3 +330,86 @@ func TestABrokenConnectionIsSoonOffTheRecord(t *testing.T) {
 		eventually(t, "the error is gone", func() bool { return len(r.Failed()) == 0 })
 	})
 }
+
+// failConfigs makes the source respond with code to each request for a topic's configs, until the returned function is called.
+func (r *rig) failConfigs(code *kerr.Error) (mend func()) {
+	var mended atomic.Bool
+	r.there.ControlKey(int16(kmsg.DescribeConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
+		r.there.KeepControl()
+		if mended.Load() {
+			return nil, nil, false
+		}
+		resp := q.ResponseKind().(*kmsg.DescribeConfigsResponse)
+		for _, resource := range q.(*kmsg.DescribeConfigsRequest).Resources {
+			resp.Resources = append(resp.Resources, kmsg.DescribeConfigsResponseResource{
+				ResourceType: resource.ResourceType,
+				ResourceName: resource.ResourceName,
+				ErrorCode:    code.Code,
+			})
+		}
+		return resp, nil, true
+	})
+	return func() { mended.Store(true) }
+}
+
+func TestUnreadConfigsAreReportedWithTheirOwnCause(t *testing.T) {
+	for code, cause := range map[*kerr.Error]string{
+		kerr.TopicAuthorizationFailed: "on the source: grant DescribeConfigs on it",
+		kerr.UnknownServerError:       "on the source: UNKNOWN_SERVER_ERROR",
+	} {
+		bubble.Test(t, func(t *bubble.T) {
+			r := newRig(t, kfake.SeedTopics(1, "t"))
+			r.failConfigs(code)
+			err := r.synced().Err
+			require.ErrorContains(t, err, cause)
+			require.Equal(t, "describe_configs", Reason(err))
+		})
+	}
+}
+
+// One broker lists a new topic, and another doesn't know it yet. The next regular sync is an hour away.
+func TestATopicThatOneBrokerDoesNotKnowYetIsNoFailure(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r := newRig(t, kfake.SeedTopics(1, "t"))
+		mend := r.failConfigs(kerr.UnknownTopicOrPartition)
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		running.Go(func() { r.PrefetchSnapshot(t.Context()) })
+		running.Go(func() { r.Run(t.Context()) })
+		eventually(t, "a sync", func() bool { return r.FirstSyncDone() == nil })
+		require.ErrorIs(t, r.State().Topics["t"].Err, ErrPending)
+		mend()
+		time.Sleep(2 * PendingPause)
+		require.NoError(t, r.State().Topics["t"].Err)
+		require.NotNil(t, r.State().Topics["t"].Dest)
+	})
+}
+
+// An error may come from an outdated snapshot, so it counts only once the source has confirmed the topic.
+func TestAFailureWaitsUntilTheSourceConfirmsItsTopic(t *testing.T) {
+	for _, shutdown := range []bool{false, true} {
+		bubble.Test(t, func(t *bubble.T) {
+			r := newRig(t, kfake.SeedTopics(1, "t"))
+			r.failConfigs(kerr.UnknownServerError)
+			snapshot := r.looked()
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			var responds atomic.Bool
+			r.there.ControlKey(int16(kmsg.Metadata), func(kmsg.Request) (kmsg.Response, error, bool) {
+				r.there.KeepControl()
+				if responds.Load() {
+					return nil, nil, false
+				}
+				if shutdown {
+					cancel()
+				}
+				return nil, errors.New("the connection breaks"), true
+			})
+			require.NoError(t, r.sync(ctx, snapshot))
+			require.ErrorIs(t, r.State().Topics["t"].Err, ErrPending)
+
+			responds.Store(true)
+			require.ErrorIs(t, r.synced().Err, kerr.UnknownServerError)
+		})
+	}
+}

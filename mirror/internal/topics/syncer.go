@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
@@ -69,24 +68,6 @@ type SourceLedger interface {
 	// Record returns a partition's state in the source's ledger, as of the time since or later.
 	Record(ctx context.Context, topic string, partition int32, since time.Time) epoch.SourceRecord
 }
-
-// Snapshot is the list of the source's selected topics and their configs at one point in time. Each sync updates the destination to match
-// one Snapshot.
-type Snapshot struct {
-	Began, Listed time.Time // when the snapshot was requested, and when the topic list arrived
-	Cluster       string
-	Metadata      *ask.Snapshot               // the metadata of the selected topics
-	Found         map[string]kadm.TopicDetail // the topics that are selected
-	Skipped       map[string]string           // the reason for each topic that matches topics.include but is not selected
-	// Unproxied has the source's topics that are themselves Lockstep's copies of other topics. It is empty unless the mirror reads directly
-	// from the source's brokers, and not through the Lockstep in front of them.
-	Unproxied map[string]bool
-	Configs   map[string]topicrules.Configs
-}
-
-// SnapshotTTL is how long a fetched list of the source's topics and configs may be reused. The Syncer reuses the list when it tries again
-// to set up topics that are waiting for ledger entries or for their configs.
-const SnapshotTTL = 15 * time.Second
 
 // State is the published result of a mirror's latest topic sync: each selected topic, with its copy on the destination or its error. The
 // mirror reads the State to decide which partitions to copy. A State is never modified after it is published.
@@ -321,7 +302,13 @@ func (s *Syncer) awaitNextSync(ctx context.Context, l *Snapshot, tick, again <-c
 }
 
 func (s *Syncer) reusable(l *Snapshot) bool {
-	return l != nil && time.Since(l.Began) <= SnapshotTTL && !s.clientsLeftSince(l.Listed)
+	switch {
+	case l == nil, time.Since(l.Began) > SnapshotTTL:
+		return false
+	case l.hasUnknownTopic():
+		return false // A listed topic was unknown a moment later. Only a new snapshot can tell whether it exists.
+	}
+	return !s.clientsLeftSince(l.Listed)
 }
 
 // Cluster returns the source's cluster id, or "" while the id is unknown.
