@@ -72,7 +72,13 @@ func (s *Syncer) scanDeletions(ctx context.Context, r deletionScan) (drop []dele
 			g.Go(func() error { return s.endUncopied(ctx, d.topicLedgerState) })
 		}
 	}
-	return drop, unconfirmed, g.Wait()
+	err := g.Wait()
+	if errors.Is(err, errNoteChanged) {
+		// A sync and a switch can search at the same time, and a sync also removes the note about an earlier topic of the same name. So
+		// the deletion may still be missing in the ledger, and a switch would bring the topic back.
+		return s.scanDeletions(ctx, r)
+	}
+	return drop, unconfirmed, err
 }
 
 // endUncopied cleans up after a topic that the source deleted before copying began. Lockstep may already have created an empty topic on the
@@ -307,8 +313,11 @@ func (s *Syncer) dropCopies(ctx context.Context, now ledger.SyncedView, drop []d
 		// The search for deletions may have used an older state of the ledger. So check that the copy is still the same topic, still has
 		// its deletion note, and has not been failed over.
 		if f.AppliesTo(was.Copy) && was.note.AppliesTo(was.Copy) && was.Stop.IsZero() {
-			s.log.Info("the source has deleted a topic, and the time to keep its copy has passed: the copy is deleted", "topic", f.Topic)
-			err = errors.Join(err, s.local.replaceNote(ctx, was, &f))
+			replaced, failed := s.local.tryReplaceNote(ctx, was, &f)
+			if replaced {
+				s.log.Info("the source has deleted a topic, and the time to keep its copy has passed: the copy is deleted", "topic", f.Topic)
+			}
+			err = errors.Join(err, failed)
 		}
 	}
 	return err

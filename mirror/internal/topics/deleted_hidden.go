@@ -15,6 +15,9 @@ import (
 // errArchiving is the reason why a topic that the source has created again is not mirrored yet.
 var errArchiving = errors.New("the new one is mirrored as soon as the old one's records are archived")
 
+// errNoteChanged says that a topic's deletion note has changed since it was read, so that nothing was stored.
+var errNoteChanged = errors.New("the deletion note has changed")
+
 // mustHide reports whether the copy of a deleted topic has yet to be hidden. f is the deletion note as it is about to be stored.
 func (s *Syncer) mustHide(l topicLedgerState, f deletenote.Deletion) bool {
 	switch {
@@ -50,12 +53,19 @@ func (s *Syncer) keepCopy(ctx context.Context, l topicLedgerState, f deletenote.
 			return err
 		}
 	}
-	if err := s.local.replaceNote(ctx, l, &f); err != nil {
+	replaced, err := s.local.tryReplaceNote(ctx, l, &f)
+	if err != nil {
 		return err
+	}
+	if !replaced {
+		return errNoteChanged
 	}
 	if h := deletenote.HiddenCopy(s.local.View, l.Topic); h != nil {
 		s.log.Info("the source has deleted a topic, and its copy is hidden", "topic", l.Topic, "created_again", f.Recreated, "until", h.Until)
 		return nil
+	}
+	if !deletenote.Of(s.local.View, l.Topic).AppliesTo(l.Copy) {
+		return nil // The copy has been archived or deleted since the note was stored.
 	}
 	cause := f.Cause
 	if cause == "" {

@@ -2,6 +2,7 @@ package topics
 
 import (
 	"context"
+	"log/slog"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
@@ -69,43 +70,58 @@ func (l topicLedgerState) assumedSource() Presence {
 // replaceNote replaces the deletion note l.note with next, or removes the note if next is nil. It does nothing if the note in the ledger
 // has changed since l was read, because the caller's decision may then be out of date.
 func (lc *Local) replaceNote(ctx context.Context, l topicLedgerState, next *deletenote.Deletion) error {
+	_, err := lc.tryReplaceNote(ctx, l, next)
+	return err
+}
+
+// tryReplaceNote is like replaceNote, and also reports whether it has changed the ledger. Only then may the caller log its decision.
+func (lc *Local) tryReplaceNote(ctx context.Context, l topicLedgerState, next *deletenote.Deletion) (replaced bool, err error) {
 	lock := &lc.noteLocks[deletenote.LedgerPartition(l.Topic)]
 	if err := lock.Acquire(ctx); err != nil {
-		return err
+		return false, err
 	}
 	defer lock.Release()
 	switch now := deletenote.Of(lc.View, l.Topic); {
 	case now.Err() != nil:
-		return now.Err()
+		return false, now.Err()
 	case (now == nil) != (l.note == nil), now != nil && *now != *l.note:
-		return nil
+		return false, nil
 	case next == nil:
-		return deletenote.Clear(ctx, lc.View, lc.Writer, l.Topic)
+		err = deletenote.Clear(ctx, lc.View, lc.Writer, l.Topic)
+	default:
+		err = next.Put(ctx, lc.Writer)
 	}
-	return next.Put(ctx, lc.Writer)
+	return err == nil, err
 }
 
 // markEnding stores a deletion note which says that the topic's copy is gone, and that its ledger entries are to be removed.
 func (lc *Local) markEnding(ctx context.Context, l topicLedgerState) error {
 	f := l.NewDeletion(deletenote.Ending)
 	f.Epoch = l.Epoch
+	level := slog.LevelInfo
+	var message string
 	switch {
 	case l.stage == FailedOver:
 		f.Cause = deletenote.Retired
 		f.Switched = lc.View.ClientLocation(l.Mirror).OnThisCluster
-		lc.Logger.Info("a failed-over topic was deleted, so its name is free for an ordinary topic", "topic", l.Topic)
+		message = "a failed-over topic was deleted, so its name is free for an ordinary topic"
 	case l.stage == Registered || l.note.AppliesTo(l.Copy):
 		f.Cause = deletenote.Dropped
-		lc.Logger.Info("a topic that the source has deleted or lost is gone here too", "topic", l.Topic)
+		message = "a topic that the source has deleted or lost is gone here too"
 	case l.stage == Suspended:
 		// Clients may have deleted the topic while they still used this cluster, and this instance has noticed that only after their switch.
 		f.Cause = deletenote.Lost
-		lc.Logger.Info("a topic was deleted here before it had failed back, and is copied again if the source has it", "topic", l.Topic)
+		message = "a topic was deleted here before it had failed back, and is copied again if the source has it"
 	default:
 		f.Cause = deletenote.Lost
-		lc.Logger.Error("a mirrored topic was deleted on the destination, and is copied again if the source still has it", "topic", l.Topic)
+		level = slog.LevelError
+		message = "a mirrored topic was deleted on the destination, and is copied again if the source still has it"
 	}
-	return lc.replaceNote(ctx, l, &f)
+	replaced, err := lc.tryReplaceNote(ctx, l, &f)
+	if replaced {
+		lc.Logger.Log(ctx, level, message, "topic", l.Topic)
+	}
+	return err
 }
 
 // BeingRemoved reports whether a topic's ledger entries are being removed. Its partitions must not be mirrored during that time.
