@@ -32,6 +32,8 @@ func plainCauses(_ []string, a slog.Attr) slog.Attr {
 //
 // The handler logs one warning a minute for each cause, mirror and broker, and adds how many warnings it has suppressed. Suppressed
 // warnings are lowered to debug level. For a cluster that is down, each distinct message is throttled separately.
+//
+// A warning about work that Lockstep has cancelled itself is lowered to info level, because nobody has to act on it.
 type throttlingHandler struct {
 	slog.Handler
 	mirror  string // the value of the logger's attribute "mirror"
@@ -66,6 +68,12 @@ func throttleWarnings(h slog.Handler) slog.Handler {
 
 // Handle implements slog.Handler.
 func (h *throttlingHandler) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level == slog.LevelWarn && isAboutCancelledWork(r) {
+		if !h.Enabled(ctx, slog.LevelInfo) {
+			return nil
+		}
+		r.Level = slog.LevelInfo
+	}
 	if r.Level == slog.LevelWarn {
 		if key, ok := h.key(r); ok {
 			skipped, warn := h.history.shouldLog(key)
@@ -82,6 +90,16 @@ func (h *throttlingHandler) Handle(ctx context.Context, r slog.Record) error {
 		}
 	}
 	return h.Handler.Handle(ctx, r) //nolint:wrapcheck // a handler's error is its caller's
+}
+
+// isAboutCancelledWork reports whether a log line's error comes from work that Lockstep has ended itself, as at a shutdown or a handover.
+func isAboutCancelledWork(r slog.Record) bool {
+	for a := range r.Attrs {
+		if err, ok := a.Value.Any().(error); ok && errors.Is(err, context.Canceled) {
+			return true
+		}
+	}
+	return false
 }
 
 // key returns the key under which a warning is throttled. Only warnings about errors that recur at every retry are throttled, such as a

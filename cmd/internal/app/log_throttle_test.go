@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -22,6 +23,20 @@ func TestTheLogWordsCausesPlainly(t *testing.T) {
 	var out bytes.Buffer
 	newLogger(config.Log{}, slog.LevelInfo, &out).Warn("no luck", "err", fmt.Errorf("Metadata: %w", context.DeadlineExceeded))
 	require.Contains(t, out.String(), `err="no answer to a Metadata request in time"`)
+}
+
+func TestCancelledWorkIsNoWarning(t *testing.T) {
+	for level, want := range map[slog.Level]string{
+		slog.LevelInfo: "level=INFO msg=cancelled\nlevel=WARN msg=late\n",
+		slog.LevelWarn: "level=WARN msg=late\n",
+	} {
+		var out bytes.Buffer
+		log := directionLogger(newLogger(config.Log{}, level, &out), "primary", "standby")
+		log.Warn("cancelled", "err", fmt.Errorf("write the note: %w", context.Canceled))
+		log.Warn("late", "err", fmt.Errorf("write the note: %w", context.DeadlineExceeded))
+		lines := regexp.MustCompile(`level=\S+ msg=\S+`).FindAllString(out.String(), -1)
+		require.Equal(t, want, strings.Join(lines, "\n")+"\n")
+	}
 }
 
 // A wrong password is noticed by every loop for itself: one warning for each
