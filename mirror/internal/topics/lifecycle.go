@@ -2,7 +2,6 @@ package topics
 
 import (
 	"context"
-	"log/slog"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
@@ -98,28 +97,31 @@ func (lc *Local) tryReplaceNote(ctx context.Context, l topicLedgerState, next *d
 func (lc *Local) markEnding(ctx context.Context, l topicLedgerState) error {
 	f := l.NewDeletion(deletenote.Ending)
 	f.Epoch = l.Epoch
-	level := slog.LevelInfo
-	var message string
+	log := lc.Logger.With("topic", l.Topic)
+	var report func()
 	switch {
 	case l.stage == FailedOver:
 		f.Cause = deletenote.Retired
 		f.Switched = lc.View.ClientLocation(l.Mirror).OnThisCluster
-		message = "a failed-over topic was deleted, so its name is free for an ordinary topic"
+		report = func() { log.Info("a failed-over topic was deleted, so its name is free for an ordinary topic") }
 	case l.stage == Registered || l.note.AppliesTo(l.Copy):
 		f.Cause = deletenote.Dropped
-		message = "a topic that the source has deleted or lost is gone here too"
+		report = func() { log.Info("a topic that the source has deleted or lost is gone here too") }
 	case l.stage == Suspended:
 		// Clients may have deleted the topic while they still used this cluster, and this instance has noticed that only after their switch.
 		f.Cause = deletenote.Lost
-		message = "a topic was deleted here before it had failed back, and is copied again if the source has it"
+		report = func() {
+			log.Info("a topic was deleted here before it had failed back, and is copied again if the source has it")
+		}
 	default:
 		f.Cause = deletenote.Lost
-		level = slog.LevelError
-		message = "a mirrored topic was deleted on the destination, and is copied again if the source still has it"
+		report = func() {
+			log.Error("a mirrored topic was deleted on the destination, and is copied again if the source still has it")
+		}
 	}
 	replaced, err := lc.tryReplaceNote(ctx, l, &f)
 	if replaced {
-		lc.Logger.Log(ctx, level, message, "topic", l.Topic)
+		report()
 	}
 	return err
 }
