@@ -14,7 +14,7 @@ import (
 )
 
 // note holds which deleted topic an archive contains, and when the archive is deleted. The note's id is the name of the archive's topic.
-var note = ledger.Declare[Archive]("archive", ledger.PerTask, "ab73bdfd")
+var note = ledger.Declare[Archive]("archive", ledger.PerTask, "4cfad8c7")
 
 // Archive is the ledger note about a topic that holds the records of a deleted topic. The note is written before the topic is created, and
 // removed after the topic is deleted. So no archive is ever left behind.

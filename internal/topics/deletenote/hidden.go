@@ -8,7 +8,7 @@ import (
 )
 
 // hiddenNote holds how long the copy of a deleted topic is hidden from clients before it is deleted too.
-var hiddenNote = ledger.Declare[Hidden]("hidden", ledger.PerTopic, "ab73bdfd")
+var hiddenNote = ledger.Declare[Hidden]("hidden", ledger.PerTopic, "4cfad8c7")
 
 // Hidden is the ledger note with which topics.undo_for hides the copy of a topic that the source has deleted. It has an effect only together
 // with the topic's [Deletion], so that it can never hide a later topic of the same name.

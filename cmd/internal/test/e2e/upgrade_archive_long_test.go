@@ -21,8 +21,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// firstArchive is the commit that first hid the copy of a deleted topic, and archived it. It also writes the notes of 97840645.
-const firstArchive = "ab73bdfd"
+// firstArchive is the first commit that stored hidden copies and archives in their present formats. It also writes the notes of 97840645.
+const firstArchive = "4cfad8c7"
 
 // TestUpgradeWithDeletedTopics has today's code open a hidden copy and an archive that firstArchive has stored.
 func TestUpgradeWithDeletedTopics(t *testing.T) {
