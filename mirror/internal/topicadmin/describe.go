@@ -45,7 +45,7 @@ func Configs(ctx context.Context, c *kadm.Client, topics ...string) (map[string]
 	var errs []error
 	for _, r := range rs {
 		if r.Err != nil {
-			errs = append(errs, fmt.Errorf("describe configs of topic %s (needs DescribeConfigs on it): %w", r.Name, r.Err))
+			errs = append(errs, fmt.Errorf("describe configs of topic %s: %w", r.Name, r.Err))
 			continue
 		}
 		out[r.Name] = ConfigsOf(r.Configs)
