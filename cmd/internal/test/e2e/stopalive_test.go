@@ -83,6 +83,10 @@ func stopNewTopic(t *testing.T, s stopSite) {
 	s.create("s-new-topic", 1, 150, nil)
 	_, err := admin(t, s.src).UpdatePartitions(s.ctx, 2, "s-new-grown")
 	require.NoError(t, err)
+	until(s.ctx, t, "the broker lists the new partition", func() bool { // The controller responds before the broker knows of it.
+		topics, err := admin(t, s.src).ListTopics(s.ctx, "s-new-grown")
+		return err == nil && len(topics["s-new-grown"].Partitions) == 2
+	})
 	s.send(s.producer(), "s-new-grown", 1, "new", 7)
 	all, last := s.failsOver("stop", "--mirror", "dc1", "--regex", "s-new-.*")
 	require.Regexp(t, nothingMissing, last)
