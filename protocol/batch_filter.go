@@ -1,6 +1,11 @@
 package protocol
 
-import "fmt"
+import (
+	"fmt"
+	"math"
+
+	"github.com/klauspost/compress/zstd"
+)
 
 // Thin returns b without the records for which keep returns false, as Kafka's cleaner would leave it. The remaining records keep their
 // offsets and timestamps, and the batch covers the same offsets. Thin returns b itself if all records stay, and nil if none does. The
@@ -70,4 +75,29 @@ func (r *Recoder) Slice(b Batch, from, to int64) (Batch, error) {
 	out.putInt64(offMaxTimestamp, latest)
 	out.renewCRC()
 	return out, nil
+}
+
+// PlainSize returns the size that b would have without compression. Its errors are ErrCorruptBatch, ErrCodec and ErrTooLarge.
+func (r *Recoder) PlainSize(b Batch) (int, error) {
+	if b.Codec() == CodecNone {
+		return b.Size(), nil
+	}
+	out, err := r.codecs.decompress(r.plain[:0], b.Codec(), b[BatchHeaderSize:])
+	if err != nil {
+		return 0, err
+	}
+	if cap(out) <= keepScratch {
+		r.plain = out
+	}
+	return BatchHeaderSize + len(out), nil
+}
+
+// DeclaredPlainSize returns the size of b without compression if b uses zstd and declares that size, as merged batches do. Otherwise it
+// returns 0. It decompresses nothing.
+func (b Batch) DeclaredPlainSize() int {
+	var h zstd.Header
+	if b.Codec() != CodecZstd || h.Decode(b[BatchHeaderSize:]) != nil || !h.HasFCS {
+		return 0
+	}
+	return BatchHeaderSize + int(min(h.FrameContentSize, math.MaxInt32-BatchHeaderSize))
 }

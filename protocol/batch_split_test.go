@@ -41,3 +41,39 @@ func FuzzRuns(f *testing.F) {
 		require.Equal(t, want, got)
 	})
 }
+
+func TestPartsYieldEachRecordOnce(t *testing.T) {
+	r, sizer := NewRecoder(DefaultMaxOut), NewRecoder(DefaultMaxOut)
+	for name, b := range javaBatches(t) {
+		if b.IsControl() || b.NumRecords() < 2 {
+			continue
+		}
+		whole, err := r.PlainSize(b)
+		require.NoError(t, err, name)
+		for _, limit := range []int{1, whole / 2, whole - 1, whole} {
+			for _, oneAtATime := range []bool{false, true} {
+				got := offsetsAndTimes(t, b)[:0]
+				for at := b.BaseOffset(); at < b.NextOffset(); {
+					require.NoError(t, r.Parts(b, at, limit, func(part Batch) bool {
+						require.True(t, part.CheckCRC(), name)
+						size, err := sizer.PlainSize(part)
+						require.NoError(t, err, name)
+						require.True(t, size <= limit || part.NumRecords() == 1, "%s: %d bytes", name, size)
+						got = append(got, offsetsAndTimes(t, part)...)
+						at = part.NextOffset()
+						return !oneAtATime
+					}))
+				}
+				require.Equal(t, offsetsAndTimes(t, b), got, name)
+			}
+		}
+		var last []Batch
+		require.NoError(t, r.Parts(b, b.NextOffset()-1, 1, func(part Batch) bool {
+			last = append(last, part)
+			return true
+		}))
+		require.Len(t, last, 1, name)
+		require.EqualValues(t, 1, last[0].NumRecords(), "%s: also if the batch ends in a hole", name)
+		require.Equal(t, b.NextOffset(), last[0].NextOffset(), name)
+	}
+}

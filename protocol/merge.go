@@ -10,6 +10,14 @@ import (
 // A small batch costs brokers and readers as much overhead as a large one, so the mirror can merge neighbouring batches. The records keep
 // all their bytes except the offset delta and the timestamp delta. The boundaries between the batches are lost.
 
+// These are the limits of a batch that the mirror merges.
+const (
+	// MaxMergedBytes is librdkafka's default limit for a batch that it sends. The Java producer's and the brokers' are a little higher.
+	MaxMergedBytes = 1_000_000
+	// MaxMergedPlainBytes limits the size without compression. The lowest default limit of a consumer is librdkafka's, 100 MB.
+	MaxMergedPlainBytes = 16 << 20
+)
+
 // MergesWith reports, from the headers alone, whether Merge can append next to b. next must begin where b ends and use
 // the same codec. Both must be acceptable to a broker as they are, and neither may have a delete horizon.
 func (b Batch) MergesWith(next Batch) bool {

@@ -208,6 +208,7 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	if err != nil {
 		return err
 	}
+	r.warnOfMergedBacklogs(parts)
 	if r.KeepsOffsets {
 		return s.checkLevel(ctx, r, parts, conf)
 	}

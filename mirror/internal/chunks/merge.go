@@ -35,6 +35,17 @@ const (
 	// MergeOffsets is the maximum number of source offsets that a merged batch may cover. A consumer that reads any of these offsets has to
 	// fetch the whole batch.
 	MergeOffsets = 1 << 20
+	// MergeRecords is the maximum number of records in a merged batch. The Java producer can fit twice as many into a request.
+	MergeRecords = 50_000
+	// mergeWire is the size that a merged batch is planned to stay within. It leaves room for records that compression makes larger.
+	mergeWire = protocol.MaxMergedBytes - protocol.MaxMergedBytes/64
+
+	// deltaGrowth is the most by which a record grows in a merge, because its offset and timestamp count from an earlier record.
+	// headerGrowth is the most by which it grows further if it gets the header with its source offset.
+	deltaGrowth  = 12
+	headerGrowth = len(protocol.DeltaHeader) + 10
+	// growthShrinks is the least factor by which compression shrinks that growth, which is much alike in all records.
+	growthShrinks = 4
 )
 
 // Eagerness is a level that limits the size of the source batches that the mirror merges into one. Merging costs CPU time, and saves round
@@ -55,8 +66,8 @@ const (
 // Merger collects consecutive small batches of the source, so that the mirror can write them to the destination as one batch.
 type Merger struct {
 	Eager Eagerness
-	// KeepSmall limits a merged batch to MergeMax, whatever the value of Eager.
-	KeepSmall bool
+	// Limit, if above 0, lowers the maximum total size of the merged batches, because the destination has refused a larger batch.
+	Limit int
 	// Backlogged is set while the mirror has a backlog. Batches are then also merged across holes and across the ends of transactions.
 	Backlogged bool
 	// MergeAppendTimes allows batches with LogAppendTime to be merged while Backlogged is set. Proxies of release 0.4 and older would show
@@ -68,6 +79,8 @@ type Merger struct {
 	codec    protocol.Codec // the codec of the merged batch
 	largest  int            // the size of the largest batch in list
 	size     int
+	plain    int // the size of the batches in list without compression; 0 until a second batch is offered
+	records  int
 	sparse   bool // true if there are holes inside or between the batches in list
 	// HoleBase is the base offset of the newest queued batch plus its number of records. The next batch's header stores its distance from
 	// HoleBase, so that readers can detect a missing batch. The queued batch's true end isn't used, because its header doesn't show that
@@ -78,12 +91,45 @@ type Merger struct {
 // CanAdd reports whether c can be merged with the collected batches (ok), and whether the merged batch would have holes (sparse). A hole
 // between c and the collected batches normally prevents merging. It doesn't if the topic is compacted, if the mirror has a backlog, or if
 // the batches have holes already.
-func (r *Merger) CanAdd(c Chunk, compacted bool) (ok, sparse bool) {
-	n := len(r.list)
-	if n == 0 {
-		return true, HasHoles(c)
+//
+// If sizes is nil, the merged batch may exceed protocol.MaxMergedPlainBytes, and the caller must deal with that. Otherwise CanAdd stores the
+// size that it has measured in c, for [Merger.Add].
+func (r *Merger) CanAdd(c *Chunk, compacted bool, sizes *Sizer) (ok, sparse bool) {
+	if len(r.list) == 0 {
+		return true, HasHoles(*c)
 	}
-	first, last := r.list[0], r.list[n-1]
+	ok, sparse = r.canFollow(*c, compacted)
+	return ok && r.hasRoom(c, sparse, sizes), sparse
+}
+
+// hasRoom reports whether the merged batch would still be one that a producer could have sent. Consumers and brokers are set up for such
+// batches.
+func (r *Merger) hasRoom(c *Chunk, sparse bool, sizes *Sizer) bool {
+	records := r.records + int(c.Count)
+	growth := records * deltaGrowth
+	if sparse {
+		growth += records * headerGrowth
+	}
+	sentGrowth := growth
+	if strongerCodec(r.codec, c.Batch.Codec()) != protocol.CodecNone {
+		sentGrowth /= growthShrinks
+	}
+	if records > MergeRecords || r.size+c.Batch.Size()+sentGrowth > mergeWire {
+		return false
+	}
+	if sizes == nil {
+		return true
+	}
+	if r.plain == 0 {
+		r.plain = sizes.plainSize(r.list[0].Batch)
+	}
+	c.plain = sizes.plainSize(c.Batch)
+	return r.plain+c.plain+growth <= protocol.MaxMergedPlainBytes
+}
+
+// canFollow is the part of [Merger.CanAdd] that needs only the batches' headers.
+func (r *Merger) canFollow(c Chunk, compacted bool) (ok, sparse bool) {
+	first, last := r.list[0], r.list[len(r.list)-1]
 	differ := (last.Stamp.Flags ^ c.Stamp.Flags) &^ epoch.FlagRenumbered
 	if r.Backlogged {
 		differ &^= epoch.FlagOpen
@@ -127,10 +173,14 @@ func strongerCodec(a, b protocol.Codec) protocol.Codec {
 }
 
 func (r *Merger) maxSize() int {
-	if r.Eager >= Uncompressed && !r.KeepSmall {
-		return MergeMaxFar
+	most := MergeMax
+	if r.Eager >= Uncompressed {
+		most = MergeMaxFar
 	}
-	return MergeMax
+	if r.Limit > 0 {
+		return min(most, r.Limit)
+	}
+	return most
 }
 
 // Size returns the total size of the collected batches in bytes. It is 0 only if the Merger is empty.
@@ -140,6 +190,8 @@ func (r *Merger) Size() int { return r.size }
 func (r *Merger) Add(c Chunk, sparse bool) {
 	r.list = append(r.list, c)
 	r.size += c.Batch.Size()
+	r.plain += c.plain
+	r.records += int(c.Count)
 	r.sparse = sparse
 	r.codec = strongerCodec(r.codec, c.Batch.Codec())
 	r.largest = max(r.largest, c.Batch.Size())
@@ -173,6 +225,8 @@ func (r *Merger) Clear() {
 	clear(r.list)
 	r.list = r.list[:0]
 	r.size = 0
+	r.plain = 0
+	r.records = 0
 	r.sparse = false
 	r.codec = protocol.CodecNone
 	r.largest = 0

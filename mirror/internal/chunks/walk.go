@@ -35,6 +35,8 @@ type Chunk struct {
 	NeedsRecode bool  // the batch has holes or LogAppendTime, and needs Densify
 	TxnOpen     bool  // for a skipped range: a source transaction is open at Next
 	MaxTS       int64 // the batch's maximum timestamp, in milliseconds
+
+	plain int // the size of Batch without compression, or 0 if no Merger has measured it
 }
 
 // Cursor is the mirror's read position in a source partition, with the leader epoch and the open transactions at that position. [Walk]

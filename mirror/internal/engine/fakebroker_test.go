@@ -38,12 +38,13 @@ type rawBatch struct {
 	logTime  bool
 	maxTS    int64
 	lastHole int // offsets behind the last record, gone
+	pad      int // further bytes in each value
 }
 
 func (r rawBatch) bytes() protocol.Batch {
 	return batchtest.Batch{
 		Base: r.base, N: r.n, Epoch: r.epoch, PID: r.pid, Txn: r.txn, Control: r.control, Abort: r.abort, Empty: r.empty,
-		Holes: r.holes, LogTime: r.logTime, MaxTS: r.maxTS, LastHole: r.lastHole,
+		Holes: r.holes, LogTime: r.logTime, MaxTS: r.maxTS, LastHole: r.lastHole, Pad: r.pad,
 	}.Bytes()
 }
 

@@ -13,11 +13,11 @@ import (
 
 func TestABacklogOfFewPartitionsGetsLargerBatches(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
-		const records = 5000 // about 100 KB
+		const records = 1000 // about 100 KB
 		r := mergingRig(t, 0)
 		three := func(from int64) {
-			r.write(0, rawBatch{base: from, n: records}, rawBatch{base: from + records, n: records},
-				rawBatch{base: from + 2*records, n: records})
+			r.write(0, rawBatch{base: from, n: records, pad: 80}, rawBatch{base: from + records, n: records, pad: 80},
+				rawBatch{base: from + 2*records, n: records, pad: 80})
 			r.reached(0, from+3*records)
 		}
 		r.start()

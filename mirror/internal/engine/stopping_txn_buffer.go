@@ -117,6 +117,7 @@ type txnBufferAppender struct {
 	brokerEnd int64 // the broker's end offset
 	walk      chunks.Cursor
 	gathered  chunks.Merger
+	sizes     chunks.Sizer
 	recoder   *protocol.Recoder
 }
 
@@ -184,7 +185,7 @@ func (x *txnBufferAppender) gather(ctx context.Context, c chunks.Chunk) error {
 	c.Stamp.Flags &^= epoch.FlagOpen
 	r := &x.gathered
 	alone := !x.merges || !chunks.IsSmall(c)
-	joins, sparse := r.CanAdd(c, true)
+	joins, sparse := r.CanAdd(&c, true, &x.sizes)
 	if alone || !joins {
 		if err := x.flush(ctx); err != nil {
 			return err

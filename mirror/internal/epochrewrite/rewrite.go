@@ -180,6 +180,7 @@ type copier struct {
 	batchesSent int
 	tail        destlog.Tail
 	merger      chunks.Merger
+	sizes       chunks.Sizer
 	recoder     *protocol.Recoder
 }
 
@@ -253,7 +254,7 @@ func (x *copier) addBatch(ctx context.Context, raw protocol.Batch) error {
 	// A batch is written by itself if merging is off, or if the batch is too large. The same holds if its flags show that the mirror
 	// re-encoded its records when it first wrote them.
 	alone := !x.MayMerge || b.Flags&^epoch.FlagOpen != 0 || !chunks.IsSmall(c)
-	if joins, _ := x.merger.CanAdd(c, false); alone || !joins {
+	if joins, _ := x.merger.CanAdd(&c, false, &x.sizes); alone || !joins {
 		if err := x.flush(ctx); err != nil {
 			return err
 		}

@@ -196,7 +196,7 @@ func (p *Pipeline) tryBecomeIdle(f *fetcher, q *fetchPart, now time.Time) bool {
 	// The queue, responseBufs and gathered are empty, but their capacity occupies memory.
 	p.queue = nil
 	p.responseBufs = nil
-	p.gathered = chunks.Merger{Eager: p.gathered.Eager, HoleBase: p.gathered.HoleBase}
+	p.gathered = chunks.Merger{Eager: p.gathered.Eager, Limit: p.gathered.Limit, HoleBase: p.gathered.HoleBase}
 	f.confirmation.mu.Lock()
 	f.confirmation.idle++
 	f.confirmation.mu.Unlock()

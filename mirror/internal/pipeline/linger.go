@@ -23,7 +23,9 @@ import (
 type mergeState struct {
 	// gathered holds the batches that are to be merged into one. It keeps them beyond the end of a Fetch response only while an earlier
 	// batch is queued or in flight.
-	gathered     chunks.Merger
+	gathered chunks.Merger
+	// sizes is nil until a merged batch of the partition has been too large without compression. That is rare, and measuring costs CPU.
+	sizes        *chunks.Sizer
 	responseBufs []*kconn.Buffer // the retained buffers that contain the gathered batches, in order
 	// skipped is a range of offsets without records that follows the gathered batches. It is unset if its Next is 0.
 	skipped chunks.Chunk
@@ -108,7 +110,7 @@ func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 		return p.enqueue(c, buf)
 	}
 
-	ok, sparse := p.gathered.CanAdd(c, p.compacted)
+	ok, sparse := p.gathered.CanAdd(&c, p.compacted, p.sizes)
 	if !ok {
 		if err := p.flush(); err != nil {
 			return err

@@ -1,9 +1,14 @@
 package pipeline
 
 import (
+	"cmp"
+	"errors"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
+	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // merges reports whether small batches of the source may be merged into one, which saves round trips to the destination. mu is held.
@@ -183,13 +188,23 @@ func (p *Pipeline) limitedByDistance() bool {
 	return max(p.writeTimes[0], p.writeTimes[1]) < 2*p.ws.DestPool.RoundTrip()
 }
 
+// leastMergeLimit is the size of a merged batch below which a refusal for its size ends merging.
+const leastMergeLimit = 4 << 10
+
 // handleMergeFailure is called when a merged batch could not be built or was rejected. It drops the queue, none of which has been appended,
-// so that the batches are fetched again. The first time that a large merged batch fails, later merges are only kept smaller. Otherwise
+// so that the batches are fetched again. If the batch was too large, later merges are only kept smaller. Otherwise
 // merging is turned off, so that an error names the source's batch that causes it. mu is held.
 func (p *Pipeline) handleMergeFailure(it *queueItem, err error) {
 	defer p.dropQueue()
-	if it.size > chunks.MergeMax && !p.gathered.KeepSmall {
-		p.gathered.KeepSmall = true
+	if errors.Is(err, protocol.ErrTooLarge) && p.sizes == nil {
+		p.sizes = &p.ws.sizes
+		return
+	}
+	// The limit applies to the source's batches, which may be smaller than the merged batch. So a limit that has not helped is halved too.
+	size := min(it.size, cmp.Or(p.gathered.Limit, it.size))
+	tooLarge := errors.Is(err, kerr.MessageTooLarge) || errors.Is(err, kerr.RecordListTooLarge)
+	if tooLarge && size >= leastMergeLimit {
+		p.gathered.Limit = size / 2
 		return
 	}
 	p.mergeFailed = true

@@ -79,7 +79,7 @@ func (s *recodePool) next() (recodeJob, bool) {
 
 // work runs jobs until ctx ends, then drops what is left.
 func (s *recodePool) work(ctx context.Context) {
-	rec := protocol.NewRecoder(protocol.DefaultMaxOut)
+	rec := newRecoders()
 	for {
 		j, ok := s.next()
 		switch {
@@ -108,9 +108,20 @@ func (j recodeJob) release() {
 	}
 }
 
-func (j recodeJob) run(rec *protocol.Recoder) {
+// recoders are the encoders of one goroutine. They differ in how large a batch may be without compression.
+type recoders struct{ single, merging *protocol.Recoder }
+
+func newRecoders() recoders {
+	return recoders{single: protocol.NewRecoder(protocol.DefaultMaxOut), merging: protocol.NewRecoder(protocol.MaxMergedPlainBytes)}
+}
+
+func (j recodeJob) run(with recoders) {
 	defer j.release()
 	p := j.p
+	rec := with.single
+	if j.merge != nil {
+		rec = with.merging
+	}
 	out, buf, err := j.encode(rec)
 	p.mu.Lock()
 	p.storeRecoded(j.it, out, buf, err)

@@ -14,6 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ratelimit"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
@@ -82,6 +83,7 @@ type Workers struct {
 	Limit ratelimit.Limiter // the rate limit on the fetched bytes
 
 	recoder *recodePool
+	sizes   chunks.Sizer
 	// dedicated says that this Workers belongs to a wave that doesn't share its fetchers and writers with the mirror's other waves. It
 	// changes only under mu.
 	dedicated atomic.Bool

@@ -178,19 +178,23 @@ func (s *ShareBroker) fetch(q *kmsg.ShareFetchRequest) kmsg.Response {
 		}
 		a := kmsg.ShareFetchResponseTopicPartition{AcknowledgeErrorCode: codes[id]}
 		if session.topics[id] {
-			s.acquire(*q.MemberID, id, q.MaxRecords, &a)
+			s.acquire(q, id, &a)
 		}
 		r.Topics = append(r.Topics, kmsg.ShareFetchResponseTopic{TopicID: id, Partitions: []kmsg.ShareFetchResponseTopicPartition{a}})
 	}
 	return r
 }
 
-// acquire locks the first available offsets for a member, including offsets whose records the log cleaner has removed.
-func (s *ShareBroker) acquire(member string, id [16]byte, most int32, a *kmsg.ShareFetchResponseTopicPartition) {
+// acquire locks the first available offsets for a member, including offsets whose records the log cleaner has removed. Unless the
+// request has the mode record_limit, it locks the last batch to its end.
+func (s *ShareBroker) acquire(q *kmsg.ShareFetchRequest, id [16]byte, a *kmsg.ShareFetchResponseTopicPartition) {
+	member := *q.MemberID
+	most := q.MaxRecords
+	wholeBatches := q.ShareAcquireMode == 0 && most > 0
 	part := s.b.Part(s.b.IDs[id], 0)
 	at := part.Start
 	for _, b := range part.Batches {
-		for ; at < b.NextOffset() && most > 0; at++ {
+		for ; at < b.NextOffset() && (most > 0 || wholeBatches); at++ {
 			o := s.At(id, at)
 			if o.Done || o.Owner != "" {
 				continue

@@ -1,6 +1,11 @@
 package virtual
 
-import "github.com/lockstep-kafka/lockstep/protocol"
+import (
+	"math"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
+	"github.com/lockstep-kafka/lockstep/protocol"
+)
 
 // This file keeps a Fetch response within the client's size limits. The broker applies those limits too, but the proxy can make the
 // response larger in three ways:
@@ -33,6 +38,30 @@ func (r *byteBudget) take(n int) bool {
 	r.bytes -= n
 	r.empty = false
 	return true
+}
+
+// leastBatchLimit is the size up to which no batch is split. It is the Java producer's default batch.size.
+const leastBatchLimit = 16 << 10
+
+// batchLimit returns the size above which the client gets a merged batch in parts.
+//
+// Some libraries fail at a response that is larger than their limit for a Fetch, and librdkafka also at a zstd batch that decompresses to
+// more. Such a client may have read the source's small batches well.
+func (f *fetch) batchLimit() int {
+	if string(f.x.Header().ClientID) == clientid.Main {
+		return math.MaxInt // A mirror takes any batch, and must get it whole to resume at the batch's end.
+	}
+	// Compression can make a part a little larger.
+	return max(int(f.q.MaxBytes-f.q.MaxBytes/64), leastBatchLimit)
+}
+
+// mustSplit reports whether a mirrored batch is above the client's limit, and may have been merged. A stamp doesn't tell whether it was.
+func (p *fetchPart) mustSplit(b protocol.Batch) bool {
+	if b.NumRecords() <= 1 || len(b) > 2*protocol.MaxMergedBytes {
+		return false // The source has this batch too.
+	}
+	plain := b.DeclaredPlainSize()
+	return max(len(b), plain) > p.batchLimit && plain <= protocol.MaxMergedPlainBytes
 }
 
 // budgetFor returns the budget for the next partition in the response, which is limited by both the request's and the partition's maximum.

@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"iter"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -87,6 +88,92 @@ func TestAnswersKeepBothLimits(t *testing.T) {
 			require.Equal(rt, records(live), records(got[topic]))
 		}
 	})
+}
+
+func TestAClientWithASmallLimitGetsMergedBatchesInParts(t *testing.T) {
+	const count, limit = 9000, 30_000
+	r := protocol.NewRecoder(protocol.DefaultMaxOut)
+	merged := func(codec protocol.Codec) func(*proxytest.History) {
+		return func(h *proxytest.History) {
+			b, err := r.MergeAs(codec, []protocol.Batch{proxytest.Dense(t, h.VEnd, count, h.Time)})
+			require.NoError(t, err)
+			h.Put(b, h.VEnd, count, 0)
+		}
+	}
+	for name, appendBatch := range map[string]func(*proxytest.History){
+		"plain":        merged(protocol.CodecNone),
+		"zstd":         merged(protocol.CodecZstd),
+		"append times": func(h *proxytest.History) { appendMerged(t, h, 0, count, 2) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBench(t)
+			h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
+			appendBatch(h)
+			appendBatch(h)
+			h.Append(3, 0)
+			h.Publish(b.Destination)
+			var got []proxytest.VisibleRecord
+			for at := int64(0); at < h.VEnd; {
+				q := sessionFetch(0, -1, wants("m", 0, at))
+				q.MaxBytes = limit
+				response := b.fetch(q).Topics[0].Partitions[0].RecordBatches
+				require.NotEmpty(t, response)
+				require.LessOrEqual(t, len(response), limit)
+				for x := range batchesIn(response) {
+					size, err := r.PlainSize(x)
+					require.NoError(t, err)
+					require.LessOrEqual(t, size, limit)
+					some, next := readBatches(t, x)
+					got = append(got, some...)
+					at = next
+				}
+			}
+			require.Len(t, got, len(h.Visible))
+			for i := range got { // A difference between the whole lists would take minutes to print.
+				require.Equal(t, records(h.Visible[i:i+1]), records(got[i:i+1]))
+			}
+		})
+	}
+}
+
+// batchesIn yields the whole batches of a response.
+func batchesIn(records []byte) iter.Seq[protocol.Batch] {
+	return func(yield func(protocol.Batch) bool) {
+		for {
+			b, rest, err := protocol.NextBatch(records)
+			if err != nil || !yield(b) {
+				return
+			}
+			records = rest
+		}
+	}
+}
+
+func TestAShareConsumerGetsNoMoreOfAMergedBatchThanItAsksFor(t *testing.T) {
+	for _, version := range []int16{1, 2} {
+		b := newBench(t)
+		h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
+		h.Append(1000, 0)
+		h.FailOver(0, 100)
+		h.Write(800, -1, false)
+		h.Write(800, -1, false)
+		b.Mirror("m", 0, h.Log)
+		m := newSharer(t, b, proxytest.NewShareBroker(b.Broker), "a", b.SetTopicID("m", 1))
+		var polls []int64
+		for range 5 {
+			q := m.fetchRequest(500)
+			q.Version = version
+			r := respond[*kmsg.ShareFetchResponse](b, q)
+			require.True(t, m.went(r.ErrorCode))
+			n := int64(0)
+			for _, locked := range r.Topics[0].Partitions[0].AcquiredRecords {
+				n += locked.LastOffset - locked.FirstOffset + 1
+			}
+			polls = append(polls, n)
+		}
+		require.Equal(t, []int64{500, 500}, polls[:2])
+		require.Contains(t, polls[3:], int64(1100), "the batches of clients are locked as the consumer has chosen")
+	}
 }
 
 // limitedSharer mirrors 30 records as one batch. It also returns a function that fetches up to 400 bytes.

@@ -22,11 +22,12 @@ type fetchPart struct {
 	mirror  bool
 	partKey partkey.Key // set only for a mirror partition
 
-	log       *ledger.Partition // the partition's ledger state when the read was planned
-	p         int64             // the broker's (physical) offset to read from
-	prevEnd   int64             // the client-visible offset at which the batch before p ends, or -1 if unknown
-	code      int16             // the proxy's own error; an error from the broker takes precedence
-	diverging epoch.Entry       // the proxy's own DivergingEpoch, if its epoch is >= 0
+	log        *ledger.Partition // the partition's ledger state when the read was planned
+	p          int64             // the broker's (physical) offset to read from
+	prevEnd    int64             // the client-visible offset at which the batch before p ends, or -1 if unknown
+	code       int16             // the proxy's own error; an error from the broker takes precedence
+	diverging  epoch.Entry       // the proxy's own DivergingEpoch, if its epoch is >= 0
+	batchLimit int               // the result of [fetch.batchLimit]
 	// skipEpochCheck is set if the client's leader epoch must not be sent to the broker for checking. Metadata can show clients an epoch
 	// that the broker has not reached yet (see shownEpoch), and the broker would refuse that epoch.
 	skipEpochCheck bool

@@ -11,13 +11,14 @@ import (
 // fitToBudget drops the batches that don't fit into the client's response.
 //
 // If a source batch has gaps between its offsets, the mirror stores it with consecutive offsets (renumbered). Such a batch must be decoded
-// back to the original before its size is known. A worker goroutine does that. It gets copies of the batches, because the response's buffer
-// may be released before it finishes.
+// back to the original before its size is known. So must a batch that is too large for the client ([fetchPart.mustSplit]). A worker
+// goroutine does that. It gets copies of the batches, because the response's buffer may be released before it finishes.
 func (f *fetch) fitToBudget(p *fetchPart, out *batchSelection, done func()) {
 	room := f.budgetFor(p)
+	p.batchLimit = f.batchLimit()
 	slow := false
 	for i := range out.batches {
-		if s := &out.batches[i]; s.head.Flags&epoch.FlagRenumbered != 0 && s.head.Stamped && !p.inJump {
+		if s := &out.batches[i]; p.mustDecode(s) {
 			s.recoded = bytes.Clone(s.batch)
 			slow = true
 		}
@@ -36,6 +37,13 @@ func (f *fetch) fitToBudget(p *fetchPart, out *batchSelection, done func()) {
 		}
 		done()
 	})
+}
+
+func (p *fetchPart) mustDecode(s *selectedBatch) bool {
+	if !s.head.Stamped || p.inJump {
+		return false // The client gets the batch as the broker has it.
+	}
+	return s.head.Flags&epoch.FlagRenumbered != 0 || p.mustSplit(s.batch)
 }
 
 // takeBatches keeps as many of the batches in out as fit into room, the bytes left in the response. If the mirror has re-encoded a batch,
@@ -85,10 +93,14 @@ func (p *fetchPart) restore(r *protocol.Recoder, s *selectedBatch, room *byteBud
 		}
 		return whole
 	}
-	if !merged {
-		return add(b), nil
+	switch {
+	case merged:
+		err = r.EachAppendTime(b, p.offset, add)
+	case p.mustSplit(b):
+		err = r.Parts(b, p.offset, p.batchLimit, add)
+	default:
+		add(b)
 	}
-	err = r.EachAppendTime(b, p.offset, add)
 	return whole && err == nil, err
 }
 

@@ -162,6 +162,9 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 		// response. A due partition is added to the broker's session (p.fetched), and any other is removed from it. A partition with
 		// acknowledgements is always listed in the request.
 		due := p.wanted && !hasSurplus && f.servable(p)
+		if due && p.topic != "" && !p.pastMirrored {
+			f.limitRecords(&up)
+		}
 		joins := due && fetches && !p.fetched
 		if len(entry.AcknowledgementBatches) > 0 || joins {
 			t := topicEntry(&up.Topics, named, p.id, kmsg.ShareFetchRequestTopic{TopicID: p.id})
@@ -180,9 +183,27 @@ func (f *shareFetch) upstream() *kmsg.ShareFetchRequest {
 	return &up
 }
 
+// Since version 2 of ShareFetch, a request can forbid the broker to lock more than MaxRecords records (KIP-1206).
+const (
+	acquireModeVersion = 2
+	acquireRecordLimit = 1
+)
+
+// limitRecords keeps the broker from locking more records than the member has asked for. By default, a broker locks a batch to its end. The
+// mirror may have merged thousands of small batches into that one, and the member would not finish them before the locks expire.
+func (f *shareFetch) limitRecords(up *kmsg.ShareFetchRequest) {
+	_, newest, _ := f.x.UpstreamVersion(up.Key())
+	if up.Version == 0 || newest < acquireModeVersion {
+		return // Version 0 has no MaxRecords, and the preview of share groups in Kafka 4.1 has no such mode.
+	}
+	up.Version = max(up.Version, acquireModeVersion)
+	up.ShareAcquireMode = acquireRecordLimit
+}
+
 // processResponse begins to process the broker's ShareFetch response.
 func (f *shareFetch) processResponse(r *kmsg.ShareFetchResponse) {
 	f.respondedAt = f.h.now()
+	r.Version = f.q.Version // limitRecords may have raised it
 	f.r = r
 	if r.ErrorCode != 0 {
 		f.end() // After an error, it is unknown which partitions the broker's session has.

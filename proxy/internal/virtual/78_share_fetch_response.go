@@ -74,6 +74,7 @@ func newAcquiredPart(p *sharePart, a *kmsg.ShareFetchResponseTopicPartition) *ac
 		}
 		if len(ranges) > 0 && ranges[0].FirstOffset < e.PEnd() {
 			g.batches = append(g.batches, shareBatch{batch: b, head: e})
+			p.pastMirrored = !e.Stamped
 		}
 	}
 	return g

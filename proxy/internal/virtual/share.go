@@ -39,6 +39,7 @@ type sharePart struct {
 	maxBytes      int32    // PartitionMaxBytes, which only version 0 has
 	wanted        bool     // the partition is in the client's session
 	fetched       bool     // the partition is in the broker's session
+	pastMirrored  bool     // the last batch that the broker has locked for the member was written by a client, and not by the mirror
 	unacked       unackedOffsets
 	parked        []parkedRange
 	surplus       *surplusRecords  // nil unless some records didn't fit into a response
