@@ -2,7 +2,7 @@
 // carries: both sides' socket buffers and the slow start count as they do between two regions. A relay would hide them.
 //
 // The link is a TUN device with the address [Here]. Each packet to [There] comes back later with its addresses exchanged.
-// So whoever dials There reaches what listens Here. It loses nothing and limits no bandwidth.
+// So whoever dials There reaches what listens Here. It loses nothing and limits no bandwidth, unless it gets [Faults].
 package link
 
 import (
@@ -31,6 +31,7 @@ const (
 type Link struct {
 	device  io.ReadWriteCloser
 	delay   atomic.Int64
+	faults  atomic.Pointer[Faults]
 	carried atomic.Int64
 	running sync.WaitGroup
 }
@@ -50,21 +51,26 @@ var errShared = errors.New("the link needs a new network namespace, so that the 
 
 func start(device io.ReadWriteCloser) *Link {
 	l := &Link{device: device}
-	packets := make(chan packet, mostPackets)
+	l.SetFaults(Faults{})
+	ways := [2]*direction{newDirection(1), newDirection(2)}
 	l.running.Go(func() {
-		defer close(packets)
-		l.receive(packets)
-	})
-	l.running.Go(func() {
-		for p := range packets {
-			time.Sleep(time.Until(p.due))
-			_, _ = device.Write(p.data) // TCP sends it again
+		l.receive(ways)
+		for _, w := range ways {
+			close(w.packets)
 		}
 	})
+	for _, w := range ways {
+		l.running.Go(func() {
+			for p := range w.packets {
+				time.Sleep(time.Until(p.due))
+				_, _ = device.Write(p.data) // TCP sends it again
+			}
+		})
+	}
 	return l
 }
 
-func (l *Link) receive(packets chan<- packet) {
+func (l *Link) receive(ways [2]*direction) {
 	var free []byte // packets lie side by side in it, because most are small
 	for {
 		if len(free) < largestPacket {
@@ -74,9 +80,15 @@ func (l *Link) receive(packets chan<- packet) {
 		if err != nil {
 			return
 		}
-		if payload, ok := turn(free[min(offloadHeader, n):n]); ok {
-			l.carried.Add(int64(payload))
-			packets <- packet{time.Now().Add(time.Duration(l.delay.Load())), free[:n]}
+		ip := free[min(offloadHeader, n):n]
+		payload, ok := turn(ip)
+		if !ok {
+			continue
+		}
+		l.carried.Add(int64(payload))
+		way := ways[directionOf(ip)]
+		if due, arrives := way.pass(payload, *l.faults.Load(), time.Duration(l.delay.Load()), time.Now()); arrives {
+			way.packets <- packet{due, free[:n]}
 			free = free[n:]
 		}
 	}
@@ -96,7 +108,10 @@ func turn(p []byte) (payload int, ok bool) {
 // SetRoundTrip applies to the packets that are sent from now on.
 func (l *Link) SetRoundTrip(d time.Duration) { l.delay.Store(int64(d / 2)) }
 
-// Carried returns the bytes of both directions, without the headers of IP and TCP.
+// SetFaults applies to the packets that are sent from now on.
+func (l *Link) SetFaults(f Faults) { l.faults.Store(&f) }
+
+// Carried returns the bytes that were sent in both directions, without the headers of IP and TCP.
 func (l *Link) Carried() int64 { return l.carried.Load() }
 
 // Close removes the device.

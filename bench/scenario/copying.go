@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -27,6 +28,8 @@ type copying struct {
 	// the beginning of one to that of another. It leaves out the time settles after the first record, but at most half of the log.
 	bursts  bool
 	settles time.Duration
+
+	client *sourceClient // may be nil
 }
 
 // reading is a moment of a copy.
@@ -109,6 +112,11 @@ func (c *copying) watch(ctx context.Context) (map[string]float64, error) {
 		}
 	}
 	v := c.figures(first, last)
+	if c.client != nil {
+		if err := c.client.addWaits(v, cmp.Or(first.at, seen), last.at); err != nil {
+			return nil, err
+		}
+	}
 	if c.settles > 0 {
 		v["startup_s"] = seen.Sub(c.began).Seconds()
 	}
@@ -132,6 +140,7 @@ func (c *copying) count(had, have int64) (counted int64, edge bool) {
 func (c *copying) awaitAll(ctx context.Context) error {
 	whole := *c
 	whole.most = 0
+	whole.client = nil
 	_, err := whole.watch(ctx)
 	return err
 }

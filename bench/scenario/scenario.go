@@ -163,7 +163,8 @@ func gate(l *lab.Lab, o Options) []*Scenario {
 // instance of its own.
 func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
 	ownInstance := []string{
-		"latency", "wan-stock", "wan-tls", "wan-tuned", "shapes", "near", "usual", "stop", "transactions", "failover",
+		"latency", "wan-stock", "wan-tls", "wan-tuned", "wan-lossy", "wan-client", "shapes",
+		"near", "usual", "stop", "transactions", "failover",
 	}
 	if !slices.Contains(ownInstance, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
 		return

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
+	"github.com/lockstep-kafka/lockstep/bench/link"
 	"github.com/lockstep-kafka/lockstep/bench/peer"
 	"github.com/lockstep-kafka/lockstep/bench/report"
 )
@@ -29,12 +30,14 @@ type crossing struct {
 	peers            []string
 	narrow           bool // the source has a small window, to which the tuned peers fit their fetches
 	oneTask          bool // MirrorMaker 2 also copies a single partition, for which it has one connection like the copier
+	faults           link.Faults
+	client           bool // an application writes to the source during the copy
 	// lay starts further clusters, says how they are reached, and fills the source.
 	lay func(ctx context.Context, w *way) ([]backlog, error)
 }
 
 func crossings(l *lab.Lab, o Options) (out []*Scenario) {
-	for _, c := range []crossing{stockWAN(), securedWAN(), tunedWAN(), farDestination(), shapes()} {
+	for _, c := range []crossing{stockWAN(), securedWAN(), tunedWAN(), lossyWAN(), busyWAN(), farDestination(), shapes()} {
 		out = append(out, c.scenario(l, o))
 	}
 	return out
@@ -88,6 +91,31 @@ func tunedWAN() crossing {
 		}
 		return fillFar(ctx, w, 768<<20, 1536<<20)
 	}
+	return c
+}
+
+func lossyWAN() crossing {
+	c := stockWAN()
+	c.Name = "wan-lossy"
+	c.Title = "A stock source 100 ms away, 0.1 % loss, 200 Mbit/s"
+	c.oneTask = false
+	c.faults = link.Faults{Loss: 0.001, BytesPerSecond: 200e6 / 8}
+	c.About = "As without TLS, but the link loses packets and has a limit on its bandwidth. The further bytes include those that TCP repeats."
+	c.lay = func(ctx context.Context, w *way) ([]backlog, error) { return fillFar(ctx, w, 256<<20, 384<<20) }
+	return c
+}
+
+func busyWAN() crossing {
+	c := stockWAN()
+	c.Name = "wan-client"
+	c.Title = "A producer at the source during a catch-up from 100 ms away"
+	c.client = true
+	c.peers = []string{tunedCopier}
+	c.Chart = ""
+	c.Ratios = []string{"ack_p99_ms", "ack_p50_ms", "mb_s"}
+	c.Metrics = c.Ratios
+	c.About = "As without TLS, while a producer beside the source sends 1,000 records a second to another topic. " +
+		"Its waits count while the copy's speed does. The copy, both brokers and the producer share the CPUs."
 	return c
 }
 
@@ -154,12 +182,21 @@ func (c crossing) turn(ctx context.Context, w way, log backlog, name string) (_ 
 		w.source = log.source
 	}
 	w.Link.SetRoundTrip(c.roundTrip)
+	w.Link.SetFaults(c.faults)
+	defer w.Link.SetFaults(link.Faults{})
 	fetch := 32 << 20
 	if c.narrow {
 		fetch = 4 << 20
 	}
 	d := log.data
 	watched := &copying{l: w.Lab, data: log.data, dst: "copied", began: time.Now(), most: c.lasts, bursts: true, settles: c.settles}
+	if c.client {
+		watched.client, err = startSourceClient(ctx, w.Lab)
+		if err != nil {
+			return nil, err
+		}
+		defer watched.client.stop()
+	}
 	switch name {
 	case report.Subject:
 		return log.mirror(ctx, w, watched)
@@ -219,6 +256,7 @@ func (b backlog) mirror(ctx context.Context, w way, c *copying) (map[string]floa
 	}
 	err = c.awaitAll(ctx)
 	v["twice_pct"] = 100 * float64(w.Link.Carried()-before-b.data.Stored) / float64(b.data.Stored)
+	w.Link.SetFaults(link.Faults{})
 	w.Link.SetRoundTrip(0)
 	if err == nil && b.verifies {
 		err = p.Verify(ctx)
