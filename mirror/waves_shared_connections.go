@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -98,8 +99,8 @@ func (c *sharedSource) add(s *runningMirror) {
 	})
 }
 
-// trimEvery is the minimum time for which the waves' connection pools keep an unused connection.
-const trimEvery = 20 * time.Second
+// trimEvery is the minimum time for which the connection pools keep an unused connection.
+const trimEvery = 3 * time.Second
 
 // run does the background work that is needed only once for the mirror and all its waves, until ctx ends.
 func (c *sharedSource) run(ctx context.Context) {
@@ -115,20 +116,22 @@ func (c *sharedSource) run(ctx context.Context) {
 	wg.Go(func() { c.watchTopics(ctx) })
 	wg.Go(func() { c.watchHidden(ctx, first.o.Refresh) })
 	wg.Go(func() { c.followLimits(ctx) })
-	if len(otherEngines) > 0 {
-		// When the waves start, they all send requests at the same time. That leaves many connections in the pools, so close the unused
-		// ones regularly.
-		wg.Go(func() {
-			for backoff.Sleep(ctx, trimEvery) {
-				first.engine.SourcePool().Trim()
-				first.engine.DestPool().Trim()
-			}
-		})
-	}
+	wg.Go(func() { c.trimPools(ctx) })
 	if c.groupIO != nil {
 		wg.Go(func() { c.groupIO.Run(ctx) })
 	}
 	c.followWaves(ctx)
+}
+
+// trimPools closes the connections that a start or a failover has left in the pools. It keeps them during a switch, because the clients
+// would wait while they are opened again.
+func (c *sharedSource) trimPools(ctx context.Context) {
+	for backoff.Sleep(ctx, trimEvery) {
+		if !slices.ContainsFunc(c.parts, (*runningMirror).switching) {
+			c.parts[0].engine.SourcePool().Trim()
+			c.parts[0].engine.DestPool().Trim()
+		}
+	}
 }
 
 func (c *sharedSource) close() {

@@ -82,6 +82,10 @@ func (p *Proxy) sessionClosed(reason CloseReason) {
 	}
 }
 
+// Unanswered returns how many connections to brokers could not be opened, or were closed by the broker before its first response. That is
+// what happens to clients when a broker has reached its limit on connections.
+func (p *Proxy) Unanswered() uint64 { return p.unanswered.Load() }
+
 // ipOf returns the IP address of a, or the zero address if a is not a TCP address.
 func ipOf(a net.Addr) netip.Addr {
 	if t, ok := a.(*net.TCPAddr); ok {

@@ -30,6 +30,7 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 		c, err := p.dialAddr(ctx, settings, f.At[to.side].address(addr), last)
 		if err != nil {
 			p.m.dialFailures.Inc()
+			p.unanswered.Add(1)
 			errs = errors.Join(errs, err)
 		}
 		return c
@@ -149,6 +150,7 @@ func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 		return
 	}
 	s.upstream = up
+	s.brokerHeard = false
 	s.beginSampling()
 	s.startLoginTimeout()
 	s.beginScreening()

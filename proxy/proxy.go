@@ -148,6 +148,7 @@ type Proxy struct {
 	wg           sync.WaitGroup // all goroutines except the loops
 	backgroundMu sync.Mutex     // keeps background from starting a goroutine after end
 	open         atomic.Int64   // client connections
+	unanswered   atomic.Uint64  // the result of Unanswered
 	clientCounts clientCounts
 	dropped      [2]droppedCommits // indexed by [epoch.Side]
 	uses         waves.Table

@@ -54,6 +54,7 @@ type session struct {
 	closed   bool
 
 	clientEOF    bool
+	brokerHeard  bool  // a byte has arrived on upstream
 	brokerEOF    bool  // the broker has closed while its last response waits for memory
 	brokerErr    error // the error that came with brokerEOF
 	clientFull   bool  // the bytes buffered for the client are above the high-water mark
@@ -426,6 +427,7 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 	defer s.leave()
 	s.lastActive = time.Now()
 	if c == s.upstream {
+		s.brokerHeard = true
 		if s.responseIsTooLate() {
 			s.closeMoved()
 			return
@@ -481,6 +483,9 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 	if c == s.upstream {
 		if errors.Is(err, io.EOF) {
 			err = nil
+		}
+		if !s.brokerHeard {
+			s.p.unanswered.Add(1)
 		}
 		s.reportProgress()
 		if s.respMemory.request != nil {

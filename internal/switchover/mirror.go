@@ -30,6 +30,7 @@ import (
 type Mirror struct {
 	Clusters
 	SourceOptions []kgo.Opt     // used to create Clusters.Source when it is first needed
+	SourceHasSASL bool          // Lockstep logs in at the source
 	Bootstrap     []string      // the source's bootstrap addresses
 	MonitorFor    time.Duration // how long the source is monitored after a failover
 	DeleteAfter   time.Duration // how long the copy of a deleted topic is kept; 0 means until an operator decides

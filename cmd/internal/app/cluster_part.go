@@ -63,10 +63,11 @@ func (h *clusterPart) config(c *config.Config) *config.Config { return c.Mirrori
 
 // connect creates the Kafka client, the ledger reader and the ledger writers for h's cluster.
 func (h *clusterPart) connect(c *config.Config) (err error) {
-	h.opts, h.sec, err = brokerlogin.Destination(h.process.net, c.Destination)
+	_, h.sec, err = brokerlogin.Destination(h.process.net, c.Destination)
 	if err != nil {
 		return err
 	}
+	h.opts = h.clientOptions(c, h.process.net, c.Destination.Bootstrap, h.sec)
 	h.watchTLS(h.sec)
 	h.client, err = transit.NewClient(h.opts...)
 	if err != nil {

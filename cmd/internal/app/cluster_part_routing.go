@@ -182,7 +182,7 @@ func (h *clusterPart) drainFunc(c *config.Config) func(context.Context) error {
 // In an installation with two sites, a topic on the source may itself be a former copy. Its brokers then use different offsets from those
 // that clients see, and Lockstep's proxy translates between the two. The mirror needs the clients' offsets, so it reads the source through
 // the proxy in this process.
-func (h *clusterPart) sourceAccess(m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Security, error) {
+func (h *clusterPart) sourceAccess(c *config.Config, m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Security, error) {
 	on, s := h.process.net, m.Source
 	if len(h.parts) == 2 {
 		dialer := h.proxy.Dialer
@@ -192,8 +192,8 @@ func (h *clusterPart) sourceAccess(m *config.Mirror) (network.Net, []kgo.Opt, br
 		on = proxyNet{on, dialer(h.other().sec.TLSFor())}
 		s.TLS = config.TLS{}
 	}
-	opts, sec, err := brokerlogin.Source(on, s)
-	return on, opts, sec, err
+	_, sec, err := brokerlogin.Source(on, s)
+	return on, h.clientOptions(c, on, s.Bootstrap, sec), sec, err
 }
 
 // proxyNet is a [network.Net] whose outgoing connections all lead into this process's own proxy. Lockstep's Kafka clients use it to see

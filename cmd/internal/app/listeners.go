@@ -44,6 +44,7 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	}
 	if c.TwoWay() {
 		s := sources[c.Mirrors[0].Name]
+		s.ClientOptions = a.parts[0].opts
 		s.View = a.parts[0].view
 		s.Writer = a.parts[0].urgentWriter
 		sources[c.Mirrors[0].Name] = s

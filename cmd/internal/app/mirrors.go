@@ -9,14 +9,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
-	"github.com/twmb/franz-go/pkg/sasl"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/clients/parity"
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
@@ -222,7 +220,7 @@ func (h *clusterPart) newMirrors(c *config.Config) (*mirrorSet, error) {
 	// Rewritten batches need buffers in addition to the memory limit, so the pool keeps twice that limit. A smaller pool would allocate
 	// these buffers again for every fetch.
 	pool := &kconn.Pool{Keep: 2 * int(c.Limits.MirrorMemory)}
-	dialer := func(on network.Net, s brokerlogin.Security) *kconn.Dialer { return newDialer(c, on, s, pool) }
+	dialer := func(on network.Net, s brokerlogin.Security) *kconn.Dialer { return h.newDialer(c, on, s, pool) }
 	o := mirror.Options{
 		Destination: mirror.Access{Client: h.opts, Dialer: dialer(h.process.net, h.sec)},
 		View:        h.view, Writer: h.writer, MemoryLimit: int64(c.Limits.MirrorMemory),
@@ -234,7 +232,7 @@ func (h *clusterPart) newMirrors(c *config.Config) (*mirrorSet, error) {
 	for _, m := range c.MirrorsAndWaves() {
 		mo, err := mirrorOptions(c, &m)
 		if _, known := sources[m.MirrorName()]; !known {
-			on, client, sec, failed := h.sourceAccess(&m)
+			on, client, sec, failed := h.sourceAccess(c, &m)
 			err = cmp.Or(failed, err)
 			if err == nil {
 				sources[m.MirrorName()] = mirror.Access{Client: client, Dialer: dialer(on, sec)}
@@ -327,19 +325,4 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 		o.Filter = o.Filter.WithAllSourceIDs()
 	}
 	return o, nil
-}
-
-// newDialer returns a dialer for Lockstep's own connections to brokers. pool may be nil.
-func newDialer(c *config.Config, on network.Net, s brokerlogin.Security, pool *kconn.Pool) *kconn.Dialer {
-	d := &kconn.Dialer{
-		TLS:      s.TLSFor(),
-		ClientID: clientid.Main,
-		MaxFrame: int32(c.Limits.MaxFrameBytes),
-		Pool:     pool,
-		DialFunc: on.DialContext,
-	}
-	if s.SASL != nil {
-		d.SASL = []sasl.Mechanism{s.SASL}
-	}
-	return d.Init()
 }

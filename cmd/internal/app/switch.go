@@ -43,7 +43,7 @@ func (a *app) newSwitch(c *config.Config) {
 			Progress:      h.monitor.Progress,
 			ProgressSince: h.monitor.ProgressSince,
 			Client:        h.client,
-			Dialer:        newDialer(c, h.process.net, h.sec, nil),
+			Dialer:        a.newDialer(c, h.process.net, h.sec, nil),
 			Sole:          func() error { return h.checkUniqueID(c.Admin.Address) },
 		}
 	}
@@ -134,6 +134,7 @@ func (h *clusterPart) newSwitchMirror(c *config.Config, m *config.Mirror, o *mir
 		},
 		Waves:         o.Waves,
 		SourceOptions: o.Source.Client,
+		SourceHasSASL: m.Source.SASL.Mechanism != "",
 		Bootstrap:     m.Source.Bootstrap,
 		MonitorFor:    o.WatchAfterStop,
 		DeleteAfter:   o.DeleteAfter,

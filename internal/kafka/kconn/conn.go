@@ -38,6 +38,7 @@ type Conn struct {
 	sessEnd          time.Time // when the SASL session ends
 	closed           atomic.Bool
 	rtt              time.Duration // the shortest response time; 0 before the first response
+	lastWait         time.Duration // the time until the last response's first byte
 	head             []byte        // request header, reused
 	clientIDOverride *string       // set during RequestAs
 
@@ -84,6 +85,10 @@ func (c *Conn) Version(key, lo, hi int16) (int16, error) {
 
 // RTT returns the shortest response time on this connection, which approximates the network's round trip.
 func (c *Conn) RTT() time.Duration { return c.rtt }
+
+// LastDelay returns how much later than after a round trip the last response began to arrive. The request has spent that time at the broker,
+// or in the network's queues.
+func (c *Conn) LastDelay() time.Duration { return c.lastWait - c.rtt }
 
 // Close closes the connection.
 func (c *Conn) Close() error {
@@ -231,8 +236,9 @@ func (c *Conn) read(ctx context.Context, headerTags bool, sentAt time.Time) (*Bu
 	if _, err := io.ReadFull(c.nc, c.in[:]); err != nil {
 		return nil, err
 	}
-	if d := time.Since(sentAt); c.rtt == 0 || d < c.rtt {
-		c.rtt = d
+	c.lastWait = time.Since(sentAt)
+	if c.rtt == 0 || c.lastWait < c.rtt {
+		c.rtt = c.lastWait
 	}
 	size := int32(binary.BigEndian.Uint32(c.in[:]))
 	switch {

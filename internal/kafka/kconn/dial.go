@@ -39,6 +39,10 @@ type Dialer struct {
 	MaxFrame       int32         // largest response accepted, in bytes; default 100 MiB
 	Pool           *Pool         // provides the response buffers; dialers may share it
 
+	// UnansweredClients counts the proxy's connections that have ended before a broker's first response, and may be nil. The dialer's users
+	// hold fewer connections if the cause is a broker's limit (package connlimit).
+	UnansweredClients func() uint64
+
 	// DialFunc replaces net.Dialer.DialContext in tests.
 	DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 }

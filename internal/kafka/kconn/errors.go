@@ -125,11 +125,16 @@ func WrapHandshakeError(err error) error {
 	return err
 }
 
+// These are possible causes of a connection that ends before its first response.
+const (
+	brokersAway = "its brokers are away if a proxy listens there"
+	wantsLogin  = "it wants a SASL login, so set sasl"
+)
+
 // ExplainClientError rewords kgo's errors for a connection that was reset, or that was closed before the first response. A proxy ends
 // connections in these ways when its brokers are down. kgo's own message for a closed connection has no address, and may blame missing TLS
 // or SASL even if the client uses them. Other errors are returned unchanged.
 func ExplainClientError(cl *kgo.Client, err error) error {
-	const away = "its brokers are away if a proxy listens there"
 	early, closed := errors.AsType[*kgo.ErrFirstReadEOF](err)
 	seeds, _ := cl.OptValue(kgo.SeedBrokers).([]string)
 	logins, _ := cl.OptValue(kgo.SASL).([]sasl.Mechanism)
@@ -137,17 +142,17 @@ func ExplainClientError(cl *kgo.Client, err error) error {
 	switch {
 	case errors.Is(err, errInHandshake):
 		return fmt.Errorf("%w %w, by %s: that port speaks no TLS, so set tls.enabled to false or name a port with TLS, or %s: %w",
-			ErrClosed, errInHandshake, by, away, io.EOF)
+			ErrClosed, errInHandshake, by, brokersAway, io.EOF)
 	case err != nil && strings.Contains(err.Error(), "tls alert record"): // kgo has no type for this error
 		return fmt.Errorf("%w: the port of %s wants TLS, so set tls.enabled to true or name a port without TLS", ErrTLSMismatch, by)
 	case closed && !receivedAPIVersions(early):
-		return fmt.Errorf("%w at once, by %s: %s, or it wants TLS and tls.enabled is not set: %w", ErrClosed, by, away, io.EOF)
+		return fmt.Errorf("%w at once, by %s: %s, or it wants TLS and tls.enabled is not set: %w", ErrClosed, by, brokersAway, io.EOF)
 	case closed && len(logins) == 0:
-		return fmt.Errorf("%w at once, by %s: it wants a SASL login, so set sasl, or %s: %w", ErrClosed, by, away, io.EOF)
+		return fmt.Errorf("%w at once, by %s: %s, or %s: %w", ErrClosed, by, wantsLogin, brokersAway, io.EOF)
 	case closed:
-		return fmt.Errorf("%w at once, by %s: %s: %w", ErrClosed, by, away, io.EOF)
+		return fmt.Errorf("%w at once, by %s: %s: %w", ErrClosed, by, brokersAway, io.EOF)
 	case errors.Is(err, syscall.ECONNRESET):
-		return fmt.Errorf("%w: %s", err, away)
+		return fmt.Errorf("%w: %s", err, brokersAway)
 	}
 	return err
 }

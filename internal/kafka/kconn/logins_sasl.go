@@ -76,7 +76,7 @@ func (b Broker) exchangeTokens(ctx context.Context, mechanism string, session sa
 			if resp.ErrorMessage != nil {
 				text = *resp.ErrorMessage
 			}
-			return 0, fmt.Errorf("%w: %s: %s; check the credentials under sasl", ErrCredentials, mechanism, text)
+			return 0, fmt.Errorf("%w: %s: %w; check the credentials under sasl", ErrCredentials, mechanism, refusedLoginError{resp.ErrorCode, text})
 		}
 		if ms := resp.SessionLifetimeMillis; ms > 0 {
 			life = time.Duration(min(ms, longestSession.Milliseconds())) * time.Millisecond
@@ -137,14 +137,18 @@ const longestSession = 30 * 24 * time.Hour
 // are less than a second apart.
 const MinReauth = 1100 * time.Millisecond
 
+// LoginIsDue reports whether the SASL session must be renewed before the next request.
+func (c *Conn) LoginIsDue() bool {
+	if c.reauthAt.IsZero() {
+		return false // The session never ends.
+	}
+	// The session's end is checked too, because a very short session ends before its renewal is due.
+	return !time.Now().Before(c.reauthAt) || !time.Now().Before(c.sessEnd)
+}
+
 // reauthenticate renews a SASL session that is about to end.
 func (c *Conn) reauthenticate(ctx context.Context) error {
-	if c.reauthAt.IsZero() {
-		// The session never ends.
-		return nil
-	}
-	if time.Now().Before(c.reauthAt) && time.Now().Before(c.sessEnd) {
-		// The renewal is not due yet. The session's end is checked too, because a very short session ends before its renewal is due.
+	if !c.LoginIsDue() {
 		return nil
 	}
 	if c.Closed() {

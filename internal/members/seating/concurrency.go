@@ -21,18 +21,21 @@ const maxConcurrentSeats = 256
 type groupRunner struct {
 	all  errgroup.Group
 	room *semaphore.Weighted
+	to   *coordinatorClient
 }
 
-func newGroupRunner() *groupRunner {
-	return &groupRunner{room: semaphore.NewWeighted(maxConcurrentSeats)}
+func (m *Mover) newGroupRunner() *groupRunner {
+	return &groupRunner{room: semaphore.NewWeighted(maxConcurrentSeats), to: m.to}
 }
 
 // start waits until the seats of plan p fit within maxConcurrentSeats, and then runs f in a goroutine. p may be nil.
 func (c *groupRunner) start(ctx context.Context, group string, p *seats.Plan, f func() error) {
 	weight := int64(1)
 	if p != nil {
-		weight = min(int64(len(p.Members)), maxConcurrentSeats)
+		weight = int64(len(p.Members))
 	}
+	// A semaphore can't shrink, so the seats weigh more when they must leave connections to the clients.
+	weight = min(weight*maxConcurrentSeats/int64(c.to.allowed()), maxConcurrentSeats)
 	if c.room.Acquire(ctx, weight) != nil {
 		return
 	}

@@ -3,7 +3,9 @@ package seating
 import (
 	"context"
 	"errors"
+	"maps"
 	"net"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -12,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/connlimit"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
@@ -26,6 +29,47 @@ type coordinatorClient struct {
 	mu    sync.Mutex
 	addrs map[string]string        // the coordinators' addresses, by group
 	idle  map[string][]*kconn.Conn // idle connections, by address
+	most  int                      // the limit on the seats in progress, and on the idle connections to one address
+	limit connlimit.Watch
+}
+
+func (c *coordinatorClient) allowed() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.most
+}
+
+// limitTo lowers the limit on connections, and closes the idle connections above it.
+func (c *coordinatorClient) limitTo(most int) {
+	var surplus []*kconn.Conn
+	c.mu.Lock()
+	c.most = min(c.most, max(most, 1))
+	for addr, idle := range c.idle {
+		n := max(len(idle)-c.most, 0)
+		surplus = append(surplus, idle[:n]...)
+		c.idle[addr] = idle[n:]
+	}
+	c.mu.Unlock()
+	for _, conn := range surplus {
+		conn.Close()
+	}
+}
+
+// makeRoomForClients halves the connections to a coordinator that turns clients away.
+func (c *coordinatorClient) makeRoomForClients(ctx context.Context) {
+	if !c.limit.TrialIsDue(c.dialer) {
+		return
+	}
+	c.mu.Lock()
+	addrs := slices.Sorted(maps.Keys(c.idle)) // The map has each address that has responded.
+	c.mu.Unlock()
+	for _, addr := range addrs {
+		if connlimit.IsReached(ctx, c.dialer, addr) {
+			c.limitTo(c.allowed() / 2)
+			c.close(addr)
+			return
+		}
+	}
 }
 
 // find looks up the coordinators of groups.
@@ -89,15 +133,26 @@ func request[A kmsg.Response](
 	if conn != nil && conn.Closed() && ctx.Err() == nil { // If the broker has restarted, the idle connections to it are broken too.
 		c.close(conn.Addr())
 	}
+	if conn != nil && !conn.Closed() && !c.keepIdle(conn) {
+		conn.Close()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil && !isFinalRefusal(err) {
 		delete(c.addrs, group)
 	}
-	if conn != nil && !conn.Closed() {
-		c.idle[conn.Addr()] = append(c.idle[conn.Addr()], conn)
-	}
 	return resp, err
+}
+
+// keepIdle adds conn to the idle connections, and returns false if there are enough of them.
+func (c *coordinatorClient) keepIdle(conn *kconn.Conn) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.idle[conn.Addr()]) >= c.most {
+		return false
+	}
+	c.idle[conn.Addr()] = append(c.idle[conn.Addr()], conn)
+	return true
 }
 
 // isFinalRefusal reports whether err is a Kafka error that is not retriable.

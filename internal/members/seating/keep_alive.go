@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -53,6 +54,13 @@ func (m *Mover) AwaitClients(ctx context.Context) {
 func (m *Mover) sendHeartbeats(ctx context.Context, needed func(left time.Duration) bool) {
 	var all errgroup.Group
 	all.SetLimit(maxConcurrentRequests)
+	var watching sync.WaitGroup // A trial connection may hang, and must not delay the heartbeats.
+	defer watching.Wait()
+	watching.Go(func() {
+		for backoff.Sleep(ctx, switchover.RetryPause) {
+			m.to.makeRoomForClients(ctx)
+		}
+	})
 	for backoff.Sleep(ctx, switchover.RetryPause) {
 		for name, s := range m.allGroups() {
 			for i := 0; s != nil && i < len(s.ids); i++ {

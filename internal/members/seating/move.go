@@ -77,6 +77,7 @@ func New(o Options) *Mover {
 			dialer: o.Dialer,
 			addrs:  map[string]string{},
 			idle:   map[string][]*kconn.Conn{},
+			most:   maxConcurrentSeats,
 		},
 	}
 }
@@ -158,6 +159,8 @@ func (m *Mover) Prepare(
 //
 // If skippedWait is true, the switch has gone ahead before all copying was complete. Finish then replaces all seats.
 func (m *Mover) Finish(ctx context.Context, l *GroupSnapshot, moves func(group string) bool, until time.Time, skippedWait bool) error {
+	// All clients are about to connect from this address, and only the seats' heartbeats remain to be sent.
+	defer m.to.limitTo(maxConcurrentRequests)
 	// The mirror commits copied offsets with a seat's member id. If such a commit may still be in flight, it could overwrite a later commit
 	// of the moved client. All seats are then replaced, so that the coordinator refuses the delayed commit (W43).
 	replaceAll := skippedWait || (len(m.allGroups()) > 0 && m.mayCommitLate(ctx))
@@ -176,7 +179,7 @@ func (m *Mover) Finish(ctx context.Context, l *GroupSnapshot, moves func(group s
 
 // eachSeated calls f concurrently for each group that has seats and whose plan satisfies selects.
 func (m *Mover) eachSeated(ctx context.Context, selects func(*seats.Plan) bool, f func(*seatedGroup) error) error {
-	all := newGroupRunner()
+	all := m.newGroupRunner()
 	for name, s := range m.allGroups() {
 		if s != nil && selects(s.plan) {
 			all.start(ctx, name, s.plan, func() error { return f(s) })
@@ -247,7 +250,7 @@ func (m *Mover) apply(ctx context.Context, l *GroupSnapshot, plans map[string]*s
 	}
 	timely, cancel := context.WithDeadline(ctx, x.deadline)
 	defer cancel()
-	all := newGroupRunner()
+	all := m.newGroupRunner()
 	for name, s := range m.allGroups() {
 		p, onDestination := plans[name], l.to[name]
 		// A client takes over its seat's partitions, so seats that no longer match the group must be replaced or removed.

@@ -32,7 +32,7 @@ func (m *clientMeters) OnBrokerConnect(b kgo.BrokerMetadata, _ time.Duration, nc
 	if secured, ok := nc.(*tls.Conn); ok {
 		nc = secured.NetConn()
 	}
-	if c, ok := nc.(*Conn); ok {
+	if c, ok := nc.(interface{ add(*observer) Wait }); ok { // The connection has an embedded Meter, as Conn has.
 		c.add(&observer{m.of(b.NodeID).Moved, &observer{moved: m.all.Moved}})
 	}
 }

@@ -6,9 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/sasl"
-
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -134,7 +131,6 @@ func recurringWork(r switchover.Report) (work, drain time.Duration, planned bool
 
 // estimate predicts the pause of a switch of the mirror m. It assumes that the clients log in with SASL if Lockstep itself does.
 func (s *switchLeader) estimate(m *switchover.Mirror, gates []switchover.Gate) estimate {
-	logins, _ := m.Source.OptValue(kgo.SASL).([]sasl.Mechanism)
 	all := s.Partitions(m.Mirror)
 	// A switch skips most of its steps for an idle topic, which has caught up and gets no writes. All other topics are busy, and make the
 	// clients wait longer.
@@ -153,7 +149,7 @@ func (s *switchLeader) estimate(m *switchover.Mirror, gates []switchover.Gate) e
 	if !ledger.AllSupportPrepared(s.View.Instances(), time.Now()) {
 		idle, failovers = 0, len(all)
 	}
-	return estimateOf(gates, len(all), idle, failovers, s.lastReport(m.Mirror), len(logins) > 0)
+	return estimateOf(gates, len(all), idle, failovers, s.lastReport(m.Mirror), m.SourceHasSASL)
 }
 
 func (e estimate) pauseText() string {

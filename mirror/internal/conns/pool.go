@@ -34,7 +34,8 @@ type connStore struct {
 	mu           sync.Mutex
 	closed       bool
 	idle         map[string][]*kconn.Conn
-	minIdle      map[string]int // for each address, the lowest number of idle connections since the last Trim
+	minIdle      map[string]int       // for each address, the lowest number of idle connections since the last Trim
+	usedAt       map[string]time.Time // for each address, when a connection last came back
 	dialFailures map[string]dialFailure
 	apiVersions  map[string]versionFunc // for each address, the API versions of the newest connection
 	spare        map[string]spareConn   // connections opened in advance for the first fetcher
@@ -72,6 +73,7 @@ func NewPool(d *kconn.Dialer) *Pool {
 		d:            d,
 		apiVersions:  map[string]versionFunc{},
 		minIdle:      map[string]int{},
+		usedAt:       map[string]time.Time{},
 		idle:         map[string][]*kconn.Conn{},
 		dialFailures: map[string]dialFailure{},
 		spare:        map[string]spareConn{},
@@ -164,7 +166,7 @@ func (p *Pool) Warm(ctx context.Context, addr string) {
 }
 
 // spareTTL is how long a spare connection stays usable. Brokers close connections that are idle for long.
-const spareTTL = 30 * time.Second
+const spareTTL = 10 * time.Second
 
 // TakeSpare removes the spare connection to addr from the pool and returns it. It returns nil if there is no usable spare connection.
 func (p *Pool) TakeSpare(addr string) *kconn.Conn {
@@ -190,6 +192,7 @@ func (p *Pool) put(c *kconn.Conn) {
 	p.mu.Lock()
 	if !p.closed && len(p.idle[c.Addr()]) < lookupConns {
 		p.idle[c.Addr()] = append(p.idle[c.Addr()], c)
+		p.usedAt[c.Addr()] = time.Now()
 		c = nil
 	}
 	p.mu.Unlock()
@@ -198,13 +201,19 @@ func (p *Pool) put(c *kconn.Conn) {
 	}
 }
 
-// Trim closes the idle connections that have not been used since the last call of Trim, but keeps one connection to each address. It also
-// closes each connection that [Pool.Warm] opened in advance for a fetcher, if no fetcher has taken it within spareTTL.
+// lastIdle is how long the last connection to a broker stays open without use.
+const lastIdle = 20 * time.Second
+
+// Trim closes the idle connections that have not been used since the last call of Trim, but keeps one connection to each address for
+// lastIdle. It also closes each connection that [Pool.Warm] opened in advance for a fetcher, if no fetcher has taken it within spareTTL.
 func (p *Pool) Trim() {
 	var needless []*kconn.Conn
 	p.mu.Lock()
 	for addr, l := range p.idle {
 		n := max(min(p.minIdle[addr], len(l)-1), 0) // The first connections have been idle longest.
+		if time.Since(p.usedAt[addr]) > lastIdle {
+			n = len(l)
+		}
 		needless = append(needless, l[:n]...)
 		p.idle[addr] = slices.Clone(l[n:])
 		p.minIdle[addr] = len(l) - n

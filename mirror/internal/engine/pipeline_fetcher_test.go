@@ -15,46 +15,6 @@ import (
 
 // A source broker a long way off is read over several connections; partitions
 // that change theirs lose and double nothing.
-func TestFarSourcesGetMoreConnections(t *testing.T) {
-	bubble.Test(t, func(t *bubble.T) {
-		r := newRig(t, 6)
-		write := func(base int64) {
-			for p := range int32(6) {
-				for i := range int64(20) {
-					r.write(p, rawBatch{base: base + i, n: 1})
-				}
-			}
-		}
-		lanes := func() int {
-			n, _ := r.eng.workers.Load()
-			return n
-		}
-		write(0)
-		r.start()
-		for p := range int32(6) {
-			r.reached(p, 20)
-		}
-		require.Equal(t, 1, lanes())
-		for i := range int64(6) {
-			r.eng.workers.SetFar(1, i%2 == 0)
-			write(20 + 20*i)
-		}
-		r.eng.workers.SetFar(1, true)
-		require.Equal(t, 6, lanes(), "none without a partition")
-		for p := range int32(6) {
-			r.reached(p, 140)
-			r.same(p)
-		}
-		r.eng.workers.SetFar(1, false)
-		require.Equal(t, 1, lanes())
-		write(140)
-		for p := range int32(6) {
-			r.reached(p, 160)
-			r.same(p)
-		}
-	})
-}
-
 // Further connections would cost a busy broker their logins, and bring nothing.
 func TestABusySourceIsNotTakenForADistantOne(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {

@@ -47,14 +47,19 @@ func newFarRig(t *bubble.T, parts int32, batch, backlog int) *farRig {
 	r := &farRig{rig: newRig(t, parts)}
 	r.memory, r.tuning.KeepBatches = 32<<20, false
 	r.src.moveAway(t, simnet.Link{Window: tcpwindow.Stock})
+	r.fillUpTo(batch, backlog)
+	return r
+}
+
+// fillUpTo appends batches of about the given size until all appended bytes have reached backlog.
+func (r *farRig) fillUpTo(batch, backlog int) {
 	for i := 0; r.backlog < backlog; i++ {
-		r.src.with("t", int32(i)%parts, func(l *fakeLog) {
+		r.src.with("t", int32(i%len(r.specs)), func(l *fakeLog) {
 			b := batchtest.Batch{Base: l.end(), N: batch * (80 + i*7%41) / 100 / farRecord, Pad: farRecord}.Bytes()
 			l.append(b)
 			r.backlog += len(b)
 		})
 	}
-	return r
 }
 
 // copies waits until a part of the backlog is written, and returns the bytes per second since the call.
@@ -318,7 +323,7 @@ func TestLiveRecordsOfADistantSourceComeInOneResponse(t *testing.T) {
 			r.tuning.FetchWaitMax = 5 * time.Second
 			r.start()
 			r.eng.workers.SetFar(1, true)
-			for range 3 {
+			for burst := range 4 {
 				time.Sleep(8 * time.Second)
 				r.src.with("t", 0, func(*fakeLog) {
 					for p := range int32(parts) {
@@ -330,7 +335,9 @@ func TestLiveRecordsOfADistantSourceComeInOneResponse(t *testing.T) {
 				})
 				began := time.Now()
 				r.copies(1)
-				require.Less(t, time.Since(began), 2*farTrip)
+				if burst > 0 { // The first burst finds the one connection of a mirror at rest.
+					require.Less(t, time.Since(began), 2*farTrip)
+				}
 			}
 		})
 	}

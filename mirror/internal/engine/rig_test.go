@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -187,6 +188,8 @@ type rig struct {
 
 	eng  *Engine
 	stop func()
+
+	unanswered atomic.Uint64 // the connections of clients that the source has closed
 }
 
 func newRig(t testing.TB, parts int32) *rig {
@@ -234,9 +237,11 @@ func (r *rig) start() {
 	memory := NewMemory(r.memory)
 	r.eng = New(Options{
 		Mirror: "m",
-		Source: (&kconn.Dialer{DialFunc: r.src.dial, RequestTimeout: 5 * time.Second, MaxFrame: r.maxFrame}).Init(),
-		Dest:   (&kconn.Dialer{DialFunc: r.dst.dial, RequestTimeout: 5 * time.Second}).Init(),
-		Store:  r.store, Memory: memory, Metrics: r.met, Tuning: r.tuning, distantRTT: r.farAway,
+		Source: (&kconn.Dialer{
+			DialFunc: r.src.dial, RequestTimeout: 5 * time.Second, MaxFrame: r.maxFrame, UnansweredClients: r.unanswered.Load,
+		}).Init(),
+		Dest:  (&kconn.Dialer{DialFunc: r.dst.dial, RequestTimeout: 5 * time.Second}).Init(),
+		Store: r.store, Memory: memory, Metrics: r.met, Tuning: r.tuning, distantRTT: r.farAway,
 		Logger:        slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})),
 		OnFenced:      func(topic string, _ int32) { r.fenced <- topic },
 		SourceLedger:  r.sourceLedger,

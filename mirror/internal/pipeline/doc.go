@@ -78,7 +78,7 @@
 //     fetcher_isolation_level.go chooses a request's isolation level, fetcher_bad_partitions.go finds a partition that breaks the
 //     connection, and fetcher_rate_limit.go applies the rate limit. fetcher_busy.go takes busy partitions out of a fetch session with many
 //     idle ones, and writer_small_responses.go puts few records into few requests.
-//   - link*.go give the backlogs at a distant broker as many connections as the bandwidth allows. fetcher_backlog.go measures the
-//     throughput, and parallel_fetch*.go read one partition over several connections.
+//   - link*.go give the backlogs at a distant broker as many connections as the bandwidth and the broker allow. fetcher_backlog.go measures
+//     the throughput, and parallel_fetch*.go read one partition over several connections.
 //   - waves_shared_workers.go lets the waves of a mirror share their fetchers and writers.
 package pipeline

@@ -144,7 +144,8 @@ func (f *fetcher) run(ctx context.Context) {
 			continue
 		}
 
-		f.measure(parts, time.Since(sent), conn.RTT())
+		f.measure(parts, responseTimes{sent: sent, took: time.Since(sent), rtt: conn.RTT(), delay: conn.LastDelay()})
+		f.makeRoomForClients(ctx)
 		if v, _ := conn.Versions(int16(kmsg.Fetch)); dist.far && v.Max >= minRangeFetchVersion && search.inactive() {
 			// The partition with the largest backlog on a distant broker may continue over several connections (parallel_fetch.go).
 			f.maybeStartRangeReader(ctx, v.Max >= 12)
@@ -270,6 +271,7 @@ type fetchPart struct {
 	spec       fetchSpec
 	inResponse bool        // the response contains the partition
 	gotRecords bool        // the response contains records of the partition
+	withheld   bool        // the response contains no records of the partition, although the broker has some
 	end        responseEnd // set only for a READ_UNCOMMITTED request
 }
 

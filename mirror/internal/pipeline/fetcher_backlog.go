@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fetchsession"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ranges"
 	"github.com/lockstep-kafka/lockstep/protocol"
@@ -78,11 +79,28 @@ func (f *fetcher) resetSizing(rtt time.Duration) {
 	}
 }
 
+// responseTimes says how long a Fetch has taken.
+type responseTimes struct {
+	sent  time.Time
+	took  time.Duration
+	rtt   time.Duration // the connection's shortest round trip
+	delay time.Duration // how much later than after rtt the response began to arrive
+}
+
 // measure uses the duration of the last response to size the next response and to adjust the number of connections. The duration is
 // meaningful only if the broker didn't have to wait for records. That is the case if the previous response left records on the source.
-func (f *fetcher) measure(list []fetchPart, took, rtt time.Duration) {
+func (f *fetcher) measure(list []fetchPart, t responseTimes) {
+	took, rtt := t.took, t.rtt
 	each := perTrip(f.responseBytes, took, rtt)
 	hadBacklog := f.behind
+	gotRecords := slices.ContainsFunc(list, func(a fetchPart) bool { return a.gotRecords })
+	switch {
+	case f.sizeLimit == 0: // A near broker has only one fetcher.
+	case gotRecords:
+		f.changeLink(func(l *link) { l.traffic.count(f.responseBytes, f.level == priority.Protected, rtt, time.Now()) })
+	case hadBacklog && slices.ContainsFunc(list, func(a fetchPart) bool { return a.withheld }):
+		f.giveWay(t.sent, whyEmpty)
+	}
 	f.skipped = f.sizeLimit > 0 && slices.ContainsFunc(list, func(a fetchPart) bool { return a.spec.lags && !a.gotRecords })
 	// Find out whether the fetcher has a backlog. The response has left records on the source if a partition has more to come, if a lagging
 	// partition got nothing, or if the response reached its size limit. Only a large response from a distant broker counts, because only
@@ -116,6 +134,7 @@ func (f *fetcher) measure(list []fetchPart, took, rtt time.Duration) {
 			}
 			l.observeResponse(f.responseBytes, took, rtt, time.Now())
 		})
+		f.observeDelay(t.sent, t.delay, rtt)
 	}
 }
 
@@ -144,7 +163,7 @@ func (f *fetcher) maybeStartRangeReader(ctx context.Context, truncates bool) {
 		// fetching one partition's ranges in parallel, so share stays 0. Parallel ranges would also use up the memory, and the broker would
 		// then get fewer connections instead of more.
 		if !f.skipped || l.behind+l.readers < widenFrom {
-			share = l.share(time.Now())
+			share = l.share()
 		}
 	})
 	// A range occupies memory for about four round trips, while it is in transit and while it waits for the earlier ranges.

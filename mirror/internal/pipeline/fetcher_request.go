@@ -164,6 +164,7 @@ func (f *fetcher) dispatchResponse(
 		}
 		f.pace.bytes[a.spec.class] += len(rp.RecordBatches)
 		a.inResponse = true
+		a.withheld = withholdsRecords(rp, a.spec.offset)
 		if a.spec.uncommitted {
 			a.end = endOf(rp, a.spec.offset)
 		}

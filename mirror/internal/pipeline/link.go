@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/connlimit"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 )
 
@@ -42,6 +43,9 @@ type link struct {
 	// widenedAt is when the broker last needed extra fetchers, because a small TCP window slowed down most of its fetchers. It is zero
 	// while the broker has no extra fetchers.
 	widenedAt time.Time
+	limit     connlimit.Watch // has a lock of its own
+	traffic   traffic
+	connBound
 	rangeConnPool
 	tcpWindowEstimate
 }
@@ -85,7 +89,16 @@ func (ws *Workers) yieldsBandwidth(level priority.Level) bool {
 // lanes returns how many fetchers should read from the broker. If yields is true, the fetchers must leave bandwidth to the topics that
 // zero_loss protects. mu is held.
 func (l *link) lanes(yields bool) int {
+	if l.boundsLanes {
+		return min(l.usefulLanes(yields), l.bound)
+	}
+	return l.usefulLanes(yields)
+}
+
+func (l *link) usefulLanes(yields bool) int {
 	switch {
+	case l.traffic.heavyAt.IsZero():
+		return 1
 	case !l.widenedAt.IsZero() && (l.capacity >= wideLanes || !yields):
 		return wideLanes
 	case yields:
@@ -123,22 +136,29 @@ func (l *link) resize(perTrip int) {
 // widen is called for a response that a small TCP window has slowed down. If most of the broker's fetchers have a backlog, widen gives the
 // broker extra fetchers, and so more connections. mu is held.
 func (l *link) widen(now time.Time) {
-	if l.behind >= widenFrom && l.capacity >= wideLanes*3/4 && !l.backingOff(now) {
+	if l.behind >= widenFrom && l.capacity >= wideLanes*3/4 && l.backedOffAt.IsZero() {
 		l.widenedAt = now
 	}
 }
 
-// expire gives up the extra fetchers and the pooled connections that have not been needed lately. mu is held.
+// expire gives up the extra fetchers and the pooled connections that have not been needed lately. It also loosens the limit of a
+// back-off. mu is held.
 func (l *link) expire(now time.Time) {
 	if now.Sub(l.widenedAt) > wideFor {
 		l.widenedAt = time.Time{}
 	}
+	if l.behind+l.readers > 0 {
+		l.traffic.heavyAt = now
+	} else if now.Sub(l.traffic.heavyAt) > wideFor {
+		l.traffic.heavyAt = time.Time{}
+	}
+	l.regrow(now)
 	l.closeIdle(now.Add(-idleFor))
 }
 
 // share returns how many connections to the broker one lagging partition may use. The connections are divided evenly among the lagging
 // fetchers and the partitions that are already fetched in parallel. mu is held.
-func (l *link) share(now time.Time) int { return l.maxConns(now) / max(l.behind+l.readers, 1) }
+func (l *link) share() int { return l.maxConns() / max(l.behind+l.readers, 1) }
 
 func perTrip(bytes int, took, rtt time.Duration) int {
 	return int(float64(bytes) * rtt.Seconds() / max(took, rtt, 1).Seconds())

@@ -123,7 +123,7 @@ func (r *rangeReader) run(ctx context.Context) {
 	for r.step(ctx) {
 		select {
 		case q := <-r.responses:
-			if !r.handleResponse(q) {
+			if !r.handleResponse(ctx, q) {
 				return
 			}
 		case <-ticker.C:
@@ -234,8 +234,8 @@ func (r *rangeReader) requestMore(ctx context.Context, spec fetchSpec, stable in
 		share := 0
 		free := false
 		r.f.changeLink(func(l *link) {
-			share = l.share(now)
-			free = l.behind+l.lent < l.maxConns(now)
+			share = l.share()
+			free = l.behind+l.lent < l.maxConns()
 		})
 		if share < minRangeConns-1 {
 			r.until = now
@@ -262,7 +262,7 @@ func (r *rangeReader) requestMore(ctx context.Context, spec fetchSpec, stable in
 // requestRange sends the request for a range in a new goroutine. It returns false if the range has to wait for memory, or for the rate
 // limit.
 func (r *rangeReader) requestRange(ctx context.Context, next *ranges.Range, spec fetchSpec) bool {
-	q := &rangeRequest{Range: next, spec: spec, reserved: int64(kconn.Room(next.Size)), charged: next.Size}
+	q := &rangeRequest{Range: next, spec: spec, began: time.Now(), reserved: int64(kconn.Room(next.Size)), charged: next.Size}
 	if !r.memory().reserve(q.reserved, next.From == spec.offset && r.plan.Len() > 0) {
 		return false
 	}
@@ -301,20 +301,33 @@ func (r *rangeReader) finishRequest(q *rangeRequest) {
 }
 
 // handleResponse processes a finished request. It returns false if the rangeReader must end.
-func (r *rangeReader) handleResponse(q *rangeRequest) bool {
+func (r *rangeReader) handleResponse(ctx context.Context, q *rangeRequest) bool {
+	// The connections are halved while this request's connection still counts.
+	switch {
+	case errors.Is(q.err, context.Canceled):
+	case q.err != nil:
+		r.f.changeLink(func(l *link) { l.backOff(q.began, time.Now()) })
+	case withholdsRecords(q.response, q.spec.offset):
+		r.f.giveWay(q.began, whyEmpty)
+	default:
+		r.f.observeDelay(q.began, q.conn.LastDelay(), q.conn.RTT())
+		r.f.makeRoomForClients(ctx)
+	}
 	r.finishRequest(q)
 	switch {
 	case errors.Is(q.err, context.Canceled):
 		return false
 	case q.conn == nil, errors.Is(q.err, errThrottled), errors.Is(q.err, errNoRoom): // these errors don't invalidate the other ranges
-		r.f.changeLink(func(l *link) { l.backOff(time.Now()) })
 		r.forget(q)
 		return r.inFlight > 0 || errors.Is(q.err, errThrottled)
 	case q.err != nil:
 		r.p.slog.Warn("source broker: a range could not be fetched, so the partition goes on over one connection",
 			"conn", r.f.addr, "err", q.err)
-		r.f.changeLink(func(l *link) { l.backOff(time.Now()) })
 		return false
+	case withholdsRecords(q.response, q.spec.offset):
+		// The range is requested again. If it stays empty, it lies in a hole at the log's end, which only the fetcher can skip.
+		r.forget(q)
+		return time.Since(r.progressAt) < rangeStallTimeout
 	case !isCleanResponse(q.response) || !r.plan.Complete(q.Range, q.response.RecordBatches):
 		return false
 	}
@@ -332,6 +345,12 @@ func isCleanResponse(a *fetchsession.PartitionResponse) bool {
 		return false
 	}
 	return a.DivergingEpoch.Epoch < 0 && a.DivergingEpoch.EndOffset < 0
+}
+
+// withholdsRecords reports whether a response has no records although the partition has stable offsets from the requested one on. A broker
+// responds in that way, without an error, if it could not read from tiered storage in time, or if its quota for such reads is used up.
+func withholdsRecords(a *fetchsession.PartitionResponse, requested int64) bool {
+	return isCleanResponse(a) && len(a.RecordBatches) == 0 && requested < a.LastStableOffset
 }
 
 func (r *rangeReader) forget(q *rangeRequest) {

@@ -28,6 +28,7 @@ var (
 type rangeRequest struct {
 	*ranges.Range
 	spec     fetchSpec
+	began    time.Time
 	conn     *kconn.Conn // nil if no connection could be opened
 	warm     bool        // conn was used before, and is past TCP's slow start
 	reserved int64       // the bytes that are reserved in Memory, in addition to buf

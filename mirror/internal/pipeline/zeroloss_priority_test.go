@@ -116,7 +116,7 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 			}
 			for range 2 {
 				for _, f := range ws.fetchers {
-					f.measure(nil, time.Duration(f.responseBytes)*time.Second/time.Duration(rate(lanes)), rtt)
+					f.measure(nil, responseTimes{took: time.Duration(f.responseBytes) * time.Second / time.Duration(rate(lanes)), rtt: rtt})
 				}
 			}
 		}
@@ -127,7 +127,12 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 	require.Equal(t, farLanes, after(narrowLink), "without zero_loss")
 	ws.SetAnyProtected(true)
 	require.Equal(t, fewLanes, ws.maxLanes(bulk), "before anything is known")
-	require.Equal(t, farLanes, ws.maxLanes(laneKey{broker: 1, level: priority.Protected}))
+	protected := laneKey{broker: 1, level: priority.Protected}
+	for range frequentResponses {
+		require.Equal(t, 1, ws.maxLanes(protected), "at rest")
+		ws.linkTo(protected).traffic.count(100, true, rtt, time.Now())
+	}
+	require.Equal(t, farLanes, ws.maxLanes(protected))
 	require.Equal(t, fewLanes, after(narrowLink))
 	require.Equal(t, wideLanes, after(smallBuffers))
 	require.Equal(t, fewLanes, after(narrowLink))

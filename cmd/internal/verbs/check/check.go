@@ -223,6 +223,7 @@ func (k *checker) checkDestination(ctx context.Context) *checkedCluster {
 	k.checkBrokerPorts(s, "")
 	k.checkClientIdentities(ctx, s, nil)
 	k.checkSessionTimeout(ctx, s)
+	k.checkConnectionLimits(ctx, s)
 	k.checkClusterRights(ctx, s)
 	k.checkStamps(ctx, s, sec)
 	return s
@@ -257,6 +258,7 @@ func (k *checker) checkMirror(ctx context.Context, m *config.Mirror, dst *checke
 	defer cancel()
 	k.checkVersions(ctx, src, sourceAPIs)
 	k.checkClientIdentities(ctx, src, m)
+	k.checkConnectionLimits(ctx, src)
 	if dst != nil && dst.meta.Cluster == src.meta.Cluster {
 		k.add(Fail, m.Name, "loop", "source and destination are the same cluster (%s)", src.meta.Cluster).
 			advise("correct source.bootstrap")
