@@ -79,17 +79,11 @@ func (r *Recoder) Slice(b Batch, from, to int64) (Batch, error) {
 
 // PlainSize returns the size that b would have without compression. Its errors are ErrCorruptBatch, ErrCodec and ErrTooLarge.
 func (r *Recoder) PlainSize(b Batch) (int, error) {
-	if b.Codec() == CodecNone {
-		return b.Size(), nil
-	}
-	out, err := r.codecs.decompress(r.plain[:0], b.Codec(), b[BatchHeaderSize:])
+	records, err := r.plainRecords(b)
 	if err != nil {
 		return 0, err
 	}
-	if cap(out) <= keepScratch {
-		r.plain = out
-	}
-	return BatchHeaderSize + len(out), nil
+	return BatchHeaderSize + len(records), nil
 }
 
 // DeclaredPlainSize returns the size of b without compression if b uses zstd and declares that size, as merged batches do. Otherwise it

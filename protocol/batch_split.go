@@ -20,15 +20,10 @@ func (r *Recoder) Runs(b Batch, from int64, f func(Batch) error) error {
 	var first, count int32
 	var newest int64
 	flush := func() error {
-		out, err := r.finishBatch(b)
+		out, err := r.finishPart(b, first, first+count-1, count, newest)
 		if err != nil {
 			return err
 		}
-		out.putInt64(offBaseOffset, b.BaseOffset()+int64(first))
-		out.putInt32(offLastOffsetDelta, count-1)
-		out.putInt32(offNumRecords, count)
-		out.putInt64(offMaxTimestamp, newest)
-		out.renewCRC()
 		r.records = r.records[:0]
 		count = 0
 		return f(out)
@@ -68,15 +63,10 @@ func (r *Recoder) Parts(b Batch, from int64, bytes int, f func(Batch) bool) erro
 	var first, count int32
 	var newest int64
 	flush := func(end int32) error {
-		out, err := r.finishBatch(b)
+		out, err := r.finishPart(b, first, end-1, count, newest)
 		if err != nil {
 			return err
 		}
-		out.putInt64(offBaseOffset, b.BaseOffset()+int64(first))
-		out.putInt32(offLastOffsetDelta, end-1-first)
-		out.putInt32(offNumRecords, count)
-		out.putInt64(offMaxTimestamp, newest)
-		out.renewCRC()
 		if !f(out) {
 			return errStop
 		}
@@ -119,4 +109,19 @@ func (r *Recoder) Parts(b Batch, from int64, bytes int, f func(Batch) bool) erro
 		return err
 	}
 	return nil
+}
+
+// finishPart makes a batch from the count records that were built. It covers the offset deltas first to last of b, and newest is its
+// highest timestamp.
+func (r *Recoder) finishPart(b Batch, first, last, count int32, newest int64) (Batch, error) {
+	out, err := r.finishBatch(b)
+	if err != nil {
+		return nil, err
+	}
+	out.putInt64(offBaseOffset, b.BaseOffset()+int64(first))
+	out.putInt32(offLastOffsetDelta, last-first)
+	out.putInt32(offNumRecords, count)
+	out.putInt64(offMaxTimestamp, newest)
+	out.renewCRC()
+	return out, nil
 }

@@ -223,18 +223,26 @@ func (r *Recoder) Records(b Batch, f func(RecordView) bool) error {
 // errStop makes Recoder.forEachRecord return early without an error.
 var errStop = errors.New("stop")
 
+// plainRecords returns b's records without compression. The result is valid until r decompresses another batch.
+func (r *Recoder) plainRecords(b Batch) ([]byte, error) {
+	if b.Codec() == CodecNone {
+		return b[BatchHeaderSize:], nil
+	}
+	plain, err := r.codecs.decompress(r.plain[:0], b.Codec(), b[BatchHeaderSize:])
+	if err != nil {
+		return nil, err
+	}
+	if cap(plain) <= keepScratch {
+		r.plain = plain
+	}
+	return plain, nil
+}
+
 // forEachRecord decompresses b's records, and calls f for each of them.
 func (r *Recoder) forEachRecord(b Batch, f func(*RecordView) error) error {
-	data := []byte(b[BatchHeaderSize:])
-	if codec := b.Codec(); codec != CodecNone {
-		plain, err := r.codecs.decompress(r.plain[:0], codec, data)
-		if err != nil {
-			return err
-		}
-		data = plain
-		if cap(plain) <= keepScratch {
-			r.plain = plain
-		}
+	data, err := r.plainRecords(b)
+	if err != nil {
+		return err
 	}
 	if err := eachRecord(data, b.NumRecords(), b.LastOffsetDelta(), f); !errors.Is(err, errStop) {
 		return err

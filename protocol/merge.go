@@ -104,18 +104,10 @@ func (r *Recoder) MergeAs(codec Codec, list []Batch) (Batch, error) {
 			// The CRC is checked here, just before the records are read, so that they are still in the processor's cache.
 			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())
 		}
-		data := []byte(b[BatchHeaderSize:])
-		if b.Codec() != CodecNone {
-			out, err := r.codecs.decompress(r.plain[:0], b.Codec(), data)
-			if err != nil {
-				return nil, err
-			}
-			data = out
-			if cap(out) <= keepScratch {
-				r.plain = out
-			}
+		data, err := r.plainRecords(b)
+		if err != nil {
+			return nil, err
 		}
-		var err error
 		dst, err = appendShifted(dst, data, b.NumRecords(), b.BaseTimestamp()-first.BaseTimestamp(), offset)
 		if err != nil {
 			return nil, fmt.Errorf("batch at offset %d: %w", b.BaseOffset(), err)

@@ -124,7 +124,7 @@ func (f *fetcher) changeLink(change func(*link)) {
 // resize updates l.capacity, the number of connections to the broker that are useful. perTrip is how many bytes one busy connection has
 // received in each round trip. A high value raises the capacity, and a low value lowers it. mu is held.
 func (l *link) resize(perTrip int) {
-	busy := l.behind + l.lent
+	busy := l.inUse()
 	fit := busy * perTrip / laneBytes
 	if perTrip >= laneBytes {
 		l.capacity = min(max(l.capacity, fit, busy+1, minRangeConns), maxBusyConns)

@@ -32,7 +32,7 @@ func (l *link) observeResponse(bytes int, took, rtt time.Duration, now time.Time
 	if perTrip(bytes, took, rtt) > l.window.Bytes {
 		l.window = tcpwindow.Window{Bytes: perTrip(bytes, took, rtt), RoundTrip: rtt}
 	}
-	if l.behind+l.lent < farLanes/2 || bytes < l.window.Bytes*3/2 {
+	if l.inUse() < farLanes/2 || bytes < l.window.Bytes*3/2 {
 		// Too few connections are busy, or the response is too small for the TCP window to have delayed it.
 		return
 	}

@@ -235,7 +235,7 @@ func (r *rangeReader) requestMore(ctx context.Context, spec fetchSpec, stable in
 		free := false
 		r.f.changeLink(func(l *link) {
 			share = l.share()
-			free = l.behind+l.lent < l.maxConns()
+			free = l.inUse() < l.maxConns()
 		})
 		if share < minRangeConns-1 {
 			r.until = now
