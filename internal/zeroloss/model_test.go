@@ -14,12 +14,14 @@ import (
 )
 
 // The model has a source with two topics, fronts that read the journal and the ledger late, die and come back, owners that
-// are replaced without knowing it, and entries that land late, twice or never. At its end the source is lost.
+// are replaced without knowing it, elections on the destination, and entries that land late, twice or never.
+// At its end the source is lost.
 
 type model struct {
 	*rand.Rand
-	without string // the rule that is left out
-	terms   Settings
+	without   string // the rule that is left out
+	terms     Settings
+	faultless bool // the destination has no further elections
 
 	log     [][]Entry
 	journal *State
@@ -51,6 +53,9 @@ type modelOwner struct {
 	token uint64
 	end   int64
 	probe struct{ at, end int64 }
+	// elected says that the destination has a new leader epoch. The broker still acknowledges the owner's batches, but they are hidden.
+	elected bool
+	checked *Progress // a report that has passed the check of the leader epoch, and is not written yet
 }
 
 func newModel(seed uint64, without string) *model {
@@ -108,21 +113,49 @@ func (m *model) mirror(o *modelOwner) {
 	if m.journal.ComparisonDue(o.key) && m.IntN(2) == 0 {
 		o.probe.at, o.probe.end = m.journal.At, m.end[o.key]
 	}
+	electedBefore := o.elected
+	if !m.faultless && m.IntN(60) == 0 {
+		o.elected = true
+	}
 	o.end += m.Int64N(m.end[o.key] - o.end + 1)
-	if m.live[o.key] == o {
+	if m.live[o.key] == o && !o.elected {
 		m.copied[o.key] = o.end
 	}
 	mark := Progress{Topic: o.key.Topic, Token: o.token, Safe: o.end, Stable: o.end}
 	if o.end >= o.probe.end || m.without == "the source's end" {
 		mark.ComparedAt = o.probe.at
 	}
-	m.send(Entry{Progress: []Progress{mark}})
+	sameEpoch := !o.elected
+	if m.without == "the check after the append" {
+		sameEpoch = !electedBefore
+	}
+	if sameEpoch {
+		o.checked = &mark
+	}
+	// Otherwise the report waits while the owner appends and checks further batches.
+	if o.checked != nil && m.IntN(4) > 0 {
+		m.send(Entry{Progress: []Progress{*o.checked}})
+		o.checked = nil
+	}
 }
 
-func (m *model) read(f *modelFront) {
-	for at := f.Journal.At; at < int64(len(m.log)); at++ {
+func (m *model) read(f *modelFront) { m.readUpTo(f, int64(len(m.log))) }
+
+func (m *model) readUpTo(f *modelFront, end int64) {
+	for at := f.Journal.At; at < end; at++ {
 		f.Journal.Apply(at+1, m.log[at]...)
 	}
+}
+
+// readPipelined handles the response to a pipelined Fetch, which may begin after the next record and end before the journal does.
+func (m *model) readPipelined(f *modelFront) {
+	end := int64(len(m.log))
+	from := min(f.Journal.At+m.Int64N(2), end)
+	if from > f.Journal.At && m.without != "reads without gaps" {
+		return
+	}
+	f.Journal.At = from
+	m.readUpTo(f, from+m.Int64N(end-from+1))
 }
 
 func (m *model) registered() map[string]bool {
@@ -225,8 +258,10 @@ func (m *model) step() {
 	case n < 190:
 		m.end[k]++
 		f.waiting = append(f.waiting, Need{Key: k, Safe: m.end[k], End: -1})
-	case n < 260:
+	case n < 230:
 		m.read(f)
+	case n < 260:
+		m.readPipelined(f)
 	case n < 280:
 		f.LedgerSettings, f.Lift = m.promise, m.lift
 	case n < 350:
@@ -312,7 +347,7 @@ func TestStatusAndReportAreNeverFalse(t *testing.T) {
 }
 
 func TestEachRuleIsNeeded(t *testing.T) {
-	for _, rule := range []string{"claims", "the promise", "the source's end", "words"} {
+	for _, rule := range []string{"claims", "the promise", "the source's end", "words", "the check after the append", "reads without gaps"} {
 		var err error
 		for seed := uint64(0); err == nil && seed < 10*modelHistories; seed++ {
 			_, _, err = play(seed, rule)
@@ -323,6 +358,12 @@ func TestEachRuleIsNeeded(t *testing.T) {
 
 // calm lets all parts work without a fault.
 func (m *model) calm() {
+	m.faultless = true
+	for _, k := range slices.SortedFunc(maps.Keys(m.live), partkey.Compare) {
+		if m.live[k].elected {
+			m.takeOver(k)
+		}
+	}
 	for range 60 {
 		for _, f := range m.fronts {
 			if f.dead {

@@ -122,7 +122,7 @@ func (k *Enforcer) tryRecord(ctx context.Context, st *zeroloss.TxnStep) (has boo
 	if err := k.journal.Await(ctx, func(s *zeroloss.State) bool { return s.Ready(st) }); err != nil {
 		return false, err
 	}
-	k.journal.Prefetch()
+	k.journal.Prefetch() // so that a Fetch already waits at the broker when the entry arrives
 	at, err := k.journal.Write(ctx, zeroloss.Entry{Step: new(*st)})
 	if err == nil {
 		err = k.journal.Await(ctx, func(s *zeroloss.State) bool {

@@ -25,6 +25,7 @@ const (
 	requestTimeout = 3 * time.Second
 	// failuresBeforeWarning is how many consecutive failures are not logged, because a new topic or a leader election may cause that many.
 	failuresBeforeWarning = 8
+	fetchBytes            = 4 << 20
 )
 
 // leader is a handle for the broker that leads the only partition of the zero-loss journal topic. Reads and writes of the journal are sent
@@ -32,7 +33,13 @@ const (
 type leader struct {
 	broker    kmsg.Requestor
 	target    logread.Target
-	roundTrip minDuration // the shortest duration of a Fetch so far
+	roundTrip time.Duration // the shortest duration of a Fetch so far; only the follower uses it
+}
+
+func (l *leader) observe(took time.Duration) {
+	if l.roundTrip == 0 || took < l.roundTrip {
+		l.roundTrip = max(took, 1)
+	}
 }
 
 // follower is the consumer of the zero-loss journal topic. It fetches the topic's records, and applies them to the state that a [Journal]
@@ -53,12 +60,18 @@ type follower struct {
 func (f *follower) run(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; failures++ {
 		err := f.fetchOnce(ctx)
-		if err == nil {
+		if err == nil && f.loading != nil {
 			failures = -1
 			continue
 		}
+		if err == nil {
+			failures = 0
+			err = f.follow(ctx, f.j.leader.Load())
+		}
+		if errors.Is(err, kerr.OffsetOutOfRange) {
+			f.positioned = false
+		}
 		f.j.leader.Store(nil)
-		f.j.prefetchTarget.Store(nil)
 		f.j.mu.Lock()
 		f.j.err = err
 		f.j.mu.Unlock()
@@ -69,7 +82,7 @@ func (f *follower) run(ctx context.Context) {
 	}
 }
 
-// fetchOnce sends one Fetch request and applies the response. It first looks up the leader and the start offset, if needed.
+// fetchOnce applies the records that the leader has now, without waiting for new ones. It first looks up the leader and the start offset, if needed.
 func (f *follower) fetchOnce(ctx context.Context) (err error) {
 	ctx, cancel := transit.WithTimeout(ctx, fetchMaxWait+requestTimeout)
 	defer cancel()
@@ -99,22 +112,13 @@ func (f *follower) fetchOnce(ctx context.Context) (err error) {
 			// that were lost.
 		})
 	}
-	q := logread.Query{Target: l.target, MaxBytes: 4 << 20}
 	sentAt := time.Now()
-	if f.loading == nil {
-		q.MaxWait = fetchMaxWait
-	}
-	a, err := logread.Fetch(ctx, l.broker, q, f.next)
+	a, err := logread.Fetch(ctx, l.broker, logread.Query{Target: l.target, MaxBytes: fetchBytes}, f.next)
 	if err != nil {
-		f.positioned = f.positioned && !errors.Is(err, kerr.OffsetOutOfRange)
 		return err
 	}
-	l.roundTrip.observe(sentAt)
-	err = f.applyResponse(a, sentAt)
-	if err == nil && f.loading == nil {
-		f.j.prefetchTarget.Store(&prefetchTarget{l, f.j.state})
-	}
-	return err
+	l.observe(time.Since(sentAt))
+	return f.applyResponse(a, sentAt)
 }
 
 func (f *follower) findLeader(ctx context.Context) (*leader, error) {

@@ -47,14 +47,11 @@ type Options struct {
 // Journal is one instance's reader and writer of the zero-loss journal, the topic through which instances share how far the protected
 // topics are copied. It appends entries, and keeps the state that results from all entries in memory. It is safe for concurrent use.
 type Journal struct {
-	o      Options
-	writes chan *pendingWrite
-	at     atomic.Int64
-	leader atomic.Pointer[leader] // nil while the leader is not known
-	// prefetchTarget says where the extra Fetch requests of Prefetch go. It is nil until the state is loaded, and after an ordinary Fetch
-	// has failed.
-	prefetchTarget atomic.Pointer[prefetchTarget]
-	prefetchWake   chan struct{}
+	o       Options
+	writes  chan *pendingWrite
+	at      atomic.Int64
+	leader  atomic.Pointer[leader] // nil while the leader is not known
+	awaited chan struct{}          // has an element if Prefetch was called since the follower last looked
 
 	mu             sync.RWMutex
 	state          *zeroloss.State
@@ -75,7 +72,7 @@ func New(o Options) *Journal {
 	return &Journal{
 		o:              o,
 		writes:         make(chan *pendingWrite),
-		prefetchWake:   make(chan struct{}, 1),
+		awaited:        make(chan struct{}, 1),
 		state:          &zeroloss.State{},
 		changed:        make(chan struct{}),
 		controlChanged: make(chan struct{}),
@@ -95,10 +92,8 @@ func (j *Journal) Run(ctx context.Context) error {
 		j.err = nil
 	})
 	defer j.leader.Store(nil)
-	defer j.prefetchTarget.Store(nil)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { j.prefetchLoop(ctx) })
 	if !j.o.ReadOnly {
 		wg.Go(func() { j.writeLoop(ctx) })
 		wg.Go(func() { j.snapshotLoop(ctx, cl) })
@@ -191,6 +186,7 @@ func (j *Journal) Await(ctx context.Context, done func(*zeroloss.State) bool) er
 		if ok {
 			return nil
 		}
+		j.Prefetch()
 		if !ctxsync.Wait(ctx, changed) {
 			return fmt.Errorf("read the topic %s: %w", Topic, errors.Join(cause, context.Cause(ctx)))
 		}

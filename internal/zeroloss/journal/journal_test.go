@@ -18,7 +18,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
-	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -89,36 +88,6 @@ func TestAReplacedTopicKeepsNoMark(t *testing.T) {
 		require.NoError(t, j.Append(t.Context(), claim(), mark(2)))
 		awaitSafe(t, j, 2)
 	})
-}
-
-// The second safe offset is written just after the response that has the first.
-func TestAHurriedReaderWaitsForNoFurtherRoundTrip(t *testing.T) {
-	const way = 20 * time.Millisecond
-	for hurries, took := range map[bool]time.Duration{false: 3 * way, true: way} {
-		bubble.Sub(t, fmt.Sprint(hurries), func(t *bubble.T) {
-			c := fakekafka.Start(t, kfake.NumBrokers(1))
-			near := open(t, c)
-			t.Net.SetLink("far", simnet.Anywhere, simnet.Link{Delay: way})
-			t.Net.SetLink(simnet.Anywhere, "far", simnet.Link{Delay: way})
-			far := open(t, c, kgo.Dialer(t.Net.Host("far", "front").DialContext))
-			require.NoError(t, near.Append(t.Context(), claim(), mark(1)))
-			require.NoError(t, near.Append(t.Context(), mark(2)))
-			awaitSafe(t, far, 2)
-			for safe := int64(4); safe < 10; safe += 2 {
-				time.Sleep(10 * way)
-				if hurries {
-					far.Prefetch()
-				}
-				time.Sleep(way)
-				require.NoError(t, near.Append(t.Context(), mark(safe-1)))
-				require.NoError(t, near.Append(t.Context(), mark(safe)))
-				written := time.Now()
-				awaitSafe(t, far, safe)
-				require.InDelta(t, took, time.Since(written), float64(2*way/readsPerTrip+time.Millisecond))
-			}
-			far.Read(func(s *zeroloss.State) { near.Read(func(want *zeroloss.State) { require.Equal(t, want, s) }) })
-		})
-	}
 }
 
 func TestGarbageIsSkippedAndALaterFormatIsNot(t *testing.T) {

@@ -40,7 +40,6 @@ func (d *drill) measureZeroLoss(ctx context.Context) (string, error) {
 			break
 		}
 		acknowledged := time.Now()
-		d.Journal.Prefetch() // a front does the same while it holds an acknowledgement back
 		err = d.Journal.Await(ctx, func(s *zeroloss.State) bool {
 			return !slices.ContainsFunc(d.logs, func(l *expectedLog) bool { return s.Part(partkey.Of(l.topic, l.partition)).Safe < l.end })
 		})

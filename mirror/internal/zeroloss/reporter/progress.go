@@ -3,10 +3,13 @@ package reporter
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
@@ -58,12 +61,21 @@ func (r *Reporter) progressOf(p *engine.Partition) (m zeroloss.Progress, reach e
 	// An instance that takes a partition over writes a random token to the journal. Reports with another token are ignored, because they
 	// come from an instance that no longer mirrors the partition.
 	counts := ok && was.Token == m.Token
-	// Since the last report, more records or transaction markers were copied, or the copy has caught up with the source again.
-	further := m.Safe > was.Safe || m.Stable > was.Stable || m.ComparedAt > was.ComparedAt
-	return m, reach, counts && further
+	r.mu.Lock()
+	last := r.checked[p]
+	r.mu.Unlock()
+	repeats := last.Token == m.Token && !exceeds(m, last)
+	inJournal := zeroloss.Progress{Safe: was.Safe, Stable: was.Stable, ComparedAt: was.ComparedAt}
+	return m, reach, counts && exceeds(m, inJournal) && !repeats
 }
 
-// drainQueue writes progress reports for the partitions in the queue of the broker at addr, until the queue is empty.
+// exceeds reports whether more records or transaction markers were copied since the earlier report, or the copy has caught up with the
+// source again.
+func exceeds(m, earlier zeroloss.Progress) bool {
+	return m.Safe > earlier.Safe || m.Stable > earlier.Stable || m.ComparedAt > earlier.ComparedAt
+}
+
+// drainQueue checks the progress reports of the partitions in the queue of the broker at addr, until the queue is empty.
 func (r *Reporter) drainQueue(ctx context.Context, addr string) {
 	for {
 		r.mu.Lock()
@@ -75,7 +87,8 @@ func (r *Reporter) drainQueue(ctx context.Context, addr string) {
 			return
 		}
 		r.mu.Unlock()
-		if again := r.writeProgress(ctx, addr, parts); len(again) > 0 {
+		again := r.checkProgress(ctx, addr, parts)
+		if len(again) > 0 {
 			backoff.Sleep(ctx, sweepPause)
 			for _, p := range again {
 				r.Moved(p)
@@ -84,12 +97,12 @@ func (r *Reporter) drainQueue(ctx context.Context, addr string) {
 	}
 }
 
-// writeProgress reports to the fronts how far the given partitions are copied. It first checks with the destination's broker at addr that
-// each partition's leader epoch has not changed since the copying began. After a change, the proxy hides the newly written batches from
-// clients, so they must not be reported as copied (Z1). writeProgress returns the partitions that should be retried at once.
-func (r *Reporter) writeProgress(ctx context.Context, addr string, parts partitionSet) (again []*engine.Partition) {
+// checkProgress passes the progress reports of the given partitions to writeProgress. It first checks with the destination's broker at addr
+// that each partition's leader epoch has not changed since the copying began. After a change, the proxy hides the newly written batches
+// from clients, so they must not be reported as copied (Z1). checkProgress returns the partitions that should be retried at once.
+func (r *Reporter) checkProgress(ctx context.Context, addr string, parts partitionSet) (again []*engine.Partition) {
 	var checked []*engine.Partition
-	var reports, confirmed []zeroloss.Progress
+	var reports []zeroloss.Progress
 	var targets []conns.Target
 	var ends []int64
 	for p := range parts {
@@ -105,10 +118,11 @@ func (r *Reporter) writeProgress(ctx context.Context, addr string, parts partiti
 	}
 	limit, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	confirmed := map[*engine.Partition]zeroloss.Progress{}
 	noResponse := false
 	for i, end := range r.engine.DestPool().HighWatermarks(limit, addr, targets) {
 		if end.Err == nil && end.Offset >= ends[i] {
-			confirmed = append(confirmed, reports[i])
+			confirmed[checked[i]] = reports[i]
 		} else {
 			// If the leader has changed, the mirror finds out again where the copy ends, and then reports its progress anew.
 			r.engine.RefreshDest()
@@ -125,10 +139,38 @@ func (r *Reporter) writeProgress(ctx context.Context, addr string, parts partiti
 		}
 		return again
 	}
-	if _, err := r.o.Journal.Write(limit, zeroloss.Entry{Progress: confirmed}); err != nil {
+	r.mu.Lock()
+	maps.Copy(r.unwritten, confirmed)
+	maps.Copy(r.checked, confirmed)
+	r.mu.Unlock()
+	r.writeWake.Wake()
+	return again
+}
+
+// writeProgress writes the checked reports to the journal, until ctx ends. The next checks run meanwhile. A report stays true however late
+// it is written, because the journal ignores it after a takeover (Z2).
+func (r *Reporter) writeProgress(ctx context.Context) {
+	for ctxsync.Wait(ctx, r.writeWake) {
+		r.mu.Lock()
+		reports := r.unwritten
+		r.unwritten = map[*engine.Partition]zeroloss.Progress{}
+		r.mu.Unlock()
+		if len(reports) == 0 {
+			continue
+		}
+		limit, cancel := context.WithTimeout(ctx, requestTimeout)
+		_, err := r.o.Journal.Write(limit, zeroloss.Entry{Progress: slices.Collect(maps.Values(reports))})
+		cancel()
+		if err == nil {
+			continue
+		}
 		r.o.Logger.Debug("the journal has not taken what is safe", "err", err)
 		backoff.Sleep(ctx, retryPause)
-		return append(again, checked...)
+		for p := range reports {
+			r.mu.Lock()
+			delete(r.checked, p)
+			r.mu.Unlock()
+			r.Moved(p)
+		}
 	}
-	return again
 }

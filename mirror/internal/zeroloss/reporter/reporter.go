@@ -49,6 +49,7 @@ type Reporter struct {
 	engine    *engine.Engine
 	wake      jobs.WakeChan
 	endedWake jobs.WakeChan
+	writeWake jobs.WakeChan
 
 	observedWake jobs.WakeChan
 
@@ -56,7 +57,12 @@ type Reporter struct {
 	moved partitionSet
 	ended map[partkey.Key]bool
 	// The partitions with progress to report, by the address of their leader on the destination. Each entry has its own goroutine.
-	queues     map[string]partitionSet
+	queues map[string]partitionSet
+	// unwritten has the checked reports that wait for the journal's writer.
+	unwritten map[*engine.Partition]zeroloss.Progress
+	// checked has each partition's last checked report. The journal's state shows a report only some time later, and the partition must not
+	// be checked again meanwhile. Each sweep clears the map, so a report that the journal lacks is repeated.
+	checked    map[*engine.Partition]zeroloss.Progress
 	sourceEnds map[partkey.Key]sourceEnd
 
 	observed            partitionSet
@@ -74,6 +80,9 @@ func New(o Options) *Reporter {
 		o:            o,
 		wake:         make(jobs.WakeChan, 1),
 		endedWake:    make(jobs.WakeChan, 1),
+		writeWake:    make(jobs.WakeChan, 1),
+		unwritten:    map[*engine.Partition]zeroloss.Progress{},
+		checked:      map[*engine.Partition]zeroloss.Progress{},
 		moved:        partitionSet{},
 		ended:        map[partkey.Key]bool{},
 		queues:       map[string]partitionSet{},
@@ -146,6 +155,7 @@ func (r *Reporter) Run(ctx context.Context, e *engine.Engine) {
 	wg.Go(func() { r.followJournal(ctx) })
 	wg.Go(func() { r.releaseEnded(ctx) })
 	wg.Go(func() { r.sendHeaders(ctx) })
+	wg.Go(func() { r.writeProgress(ctx) })
 	for {
 		select {
 		case <-r.wake:
@@ -200,6 +210,9 @@ func (r *Reporter) followJournal(ctx context.Context) {
 // sweep schedules a progress report for each of the given partitions. It returns those whose copies must be shown anew to have caught up
 // with the source, as after a lift (see [zeroloss.State.ComparisonDue]).
 func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partition) {
+	r.mu.Lock()
+	clear(r.checked)
+	r.mu.Unlock()
 	for _, p := range protected {
 		r.Moved(p)
 		r.o.Journal.Read(func(s *zeroloss.State) {
