@@ -142,6 +142,41 @@ func TestUrgentWorkNeverWaitsForAnotherRequest(t *testing.T) {
 	})
 }
 
+// farRig returns a rig whose new pool has a broker 600 ms away.
+func farRig(t *bubble.T) (_ *rig, farTrip time.Duration) {
+	farTrip = 600 * time.Millisecond
+	r := newRig(t)
+	t.Net.SetLink("test", "far", simnet.Link{Delay: farTrip / 2})
+	t.Net.SetLink("far", "test", simnet.Link{Delay: farTrip / 2})
+	r.pool = NewPool(r.dialer, r.switching.Load)
+	return r, farTrip
+}
+
+func TestTheStartLastsLongerForADistantCluster(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		r, farTrip := farRig(t)
+		clients := r.clients(3)
+		r.together(clients, 1)
+		time.Sleep(2 * startTime)
+		require.Less(t, r.together(clients, 1), 2*farTrip)
+		time.Sleep(startTrips * farTrip)
+		require.LessOrEqual(t, r.open(), 1)
+	})
+}
+
+func TestADistantLedgerKeepsItsConnectionsBetweenRenewals(t *testing.T) {
+	bubble.Test(t, func(t *bubble.T) {
+		const betweenRenewals = 6 * time.Second
+		r, farTrip := farRig(t)
+		clients := r.clients(2, kgo.ClientID(clientid.Ledger))
+		r.together(clients, 1)
+		for range 20 {
+			time.Sleep(betweenRenewals)
+			require.Less(t, r.together(clients, 1), 2*farTrip)
+		}
+	})
+}
+
 func TestAClientsRequestsStayPipelined(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)

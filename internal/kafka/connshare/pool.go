@@ -27,8 +27,9 @@ const (
 	burstQueue       = 8
 	ledgerBurstQueue = 2
 	// startTime is for how long a new pool lets no request wait. All parts of an instance begin at once, and nothing is copied until they have
-	// their first responses.
-	startTime = 10 * time.Second
+	// their first responses. For a distant cluster, that time is startTrips round trips.
+	startTime  = 10 * time.Second
+	startTrips = 60
 	// spareConns connections of each group are kept ready during a switch, so that no client waits while one is opened.
 	spareConns = 3
 
@@ -36,6 +37,9 @@ const (
 	// otherwise log in again each time. Further connections are closed after surplusIdle.
 	lastIdle    = 20 * time.Second
 	surplusIdle = 3 * time.Second
+	// The ledger of a very distant cluster keeps its further connections for ledgerIdleTrips round trips, and so from one renewal of the
+	// instance's lease to the next. A renewal that had to connect first could miss its deadline.
+	ledgerIdleTrips = 12
 )
 
 // Pool holds the shared connections to the brokers of one cluster. It needs no Close, because the connections are closed with the last
@@ -46,6 +50,7 @@ type Pool struct {
 	began     time.Time
 	// answered is set once a client has got a response. Until then, a closed connection points to wrong settings.
 	answered atomic.Bool
+	rtt      atomic.Int64 // the round trip of the connection that came back last
 
 	mu     sync.Mutex // guards the map, and all fields of its values
 	groups map[groupKey]*group
@@ -57,7 +62,9 @@ func NewPool(dialer *kconn.Dialer, switching func() bool) *Pool {
 	return &Pool{dialer: dialer, switching: switching, began: time.Now(), groups: map[groupKey]*group{}}
 }
 
-func (p *Pool) starting() bool { return time.Since(p.began) < startTime }
+func (p *Pool) starting() bool {
+	return time.Since(p.began) < max(startTime, startTrips*time.Duration(p.rtt.Load()))
+}
 
 // Dial is a function for kgo.Dialer. The client must not have the option kgo.SASL, because the pool's connections are logged in already.
 // Dial itself does no I/O, so a failure to connect is the error of the first write.
@@ -269,6 +276,7 @@ func (g *group) passOn(c *kconn.Conn) bool {
 func (p *Pool) giveBack(g *group, c *kconn.Conn) {
 	p.mu.Lock()
 	g.rtt = c.RTT()
+	p.rtt.Store(int64(g.rtt))
 	needed := g.handles > 0
 	if !g.passOn(c) && needed {
 		g.idle = append(g.idle, idleConn{c, time.Now()})
@@ -323,10 +331,13 @@ func (p *Pool) trim(g *group) {
 }
 
 func (g *group) idleLimit() time.Duration {
-	if g.lent+len(g.idle) > 1 {
-		return surplusIdle
+	switch {
+	case g.lent+len(g.idle) <= 1:
+		return lastIdle
+	case g.clientID == clientid.Ledger:
+		return max(surplusIdle, ledgerIdleTrips*g.rtt)
 	}
-	return lastIdle
+	return surplusIdle
 }
 
 func (g *group) takeOldest(n int) []idleConn {
