@@ -82,9 +82,23 @@ func (p *Proxy) sessionClosed(reason CloseReason) {
 	}
 }
 
-// Unanswered returns how many connections to brokers could not be opened, or were closed by the broker before its first response. That is
-// what happens to clients when a broker has reached its limit on connections.
+// Unanswered returns how many connections to brokers could not be opened, were closed by the broker before its first response, or had to
+// wait long for that response. That is what happens to clients when a broker has reached its limit on connections.
 func (p *Proxy) Unanswered() uint64 { return p.unanswered.Load() }
+
+// unansweredAfter is the wait for a broker's first response after which a connection counts as unanswered.
+const unansweredAfter = 2 * time.Second
+
+// awaitFirstResponse counts the session's new connection to a broker as unanswered if it stays silent. Above max.connections, the broker's
+// kernel completes the connection, but the broker doesn't read from it.
+func (s *session) awaitFirstResponse() {
+	up := s.upstream
+	s.l.AfterFunc(unansweredAfter, func() {
+		if !s.closed && s.upstream == up && !s.brokerHeard {
+			s.p.unanswered.Add(1)
+		}
+	})
+}
 
 // ipOf returns the IP address of a, or the zero address if a is not a TCP address.
 func ipOf(a net.Addr) netip.Addr {

@@ -151,6 +151,7 @@ func (s *session) dialled(up eventloop.NetConn, id int32, err error) {
 	}
 	s.upstream = up
 	s.brokerHeard = false
+	s.awaitFirstResponse()
 	s.beginSampling()
 	s.startLoginTimeout()
 	s.beginScreening()

@@ -2,7 +2,7 @@
 //
 // A broker counts all connections of an address together, and clients connect from Lockstep's address. The broker doesn't say why it turns
 // a connection away: above max.connections.per.ip it closes the connection at once, and above max.connections it doesn't accept it. A client
-// that sends nonsense ends in the same way. So a client's lost connection is only a reason to try a connection of Lockstep's own.
+// that sends nonsense ends in the same way. So a client's unanswered connection is only a reason to try a connection of Lockstep's own.
 package connlimit
 
 import (
@@ -32,7 +32,7 @@ type Watch struct {
 	triedAt time.Time
 }
 
-// TrialIsDue reports whether the caller should now call [IsReached], because a client's connection has ended without a response since the
+// TrialIsDue reports whether the caller should now call [IsReached], because a client's connection has gone without a response since the
 // last trial.
 func (w *Watch) TrialIsDue(d *kconn.Dialer) bool {
 	if d.UnansweredClients == nil {

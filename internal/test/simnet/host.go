@@ -132,11 +132,32 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 			return nil, opError("dial", to, syscall.ECONNREFUSED)
 		default:
 			near, far := n.connect(h, l, to)
-			far.via, l.backlog = via, append(l.backlog, far)
-			l.ready.Signal()
+			far.via = via
+			l.offer(far, there)
 			return near, nil
 		}
 	}
+}
+
+// offer passes the server's end of a new connection to Accept, unless the link's limit is reached.
+func (l *listener) offer(c *conn, over Link) {
+	switch {
+	case over.MaxConnections == 0 || l.acceptedFrom(c.peer.h) < over.MaxConnections:
+		c.accepted = true
+		l.backlog = append(l.backlog, c)
+		l.ready.Signal()
+	case !over.NoAccept:
+		c.closeEnd(false)
+	}
+}
+
+func (l *listener) acceptedFrom(h *Host) (n int) {
+	for c := range l.h.n.conns {
+		if c.accepted && !c.closed && c.local == l.addr && c.peer.h == h {
+			n++
+		}
+	}
+	return n
 }
 
 // Pair returns both ends of a connection from the host to itself.

@@ -1,11 +1,14 @@
 package worlds
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/connlimit"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
@@ -47,4 +50,45 @@ func TestAnInstanceAtRestHasFewConnectionsToABroker(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The front and the mirror of the standby's instance reach the primary from one address.
+func TestABacklogMakesRoomForClients(t *testing.T) {
+	const limit, clients, records, roundTrip = 60, 35, 2000, 200 * time.Millisecond
+	for name, noAccept := range map[string]bool{"max.connections.per.ip": false, "max.connections": true} {
+		t.Run(name, func(t *testing.T) {
+			runTwoSites(t, func(s *twoSites) {
+				require.NoError(s, s.clusters[primary].CreateTopic("bulk", 1, nil))
+				s.Net.SetLink(primary, standby, simnet.Link{Delay: roundTrip / 2, Window: 48 << 10})
+				s.Net.SetLink(standby, primary, simnet.Link{Delay: roundTrip / 2})
+				s.begin()
+				time.Sleep(time.Minute)
+				s.Net.SetLink(standby, primary, simnet.Link{Delay: roundTrip / 2, MaxConnections: limit, NoAccept: noAccept})
+				s.pile(s.direct(primary), "bulk", records)
+				require.Eventually(s, func() bool {
+					return s.Net.Connections("at-"+standby, primary) > limit-clients+10
+				}, time.Minute, time.Second, "the backlog must take the room of the clients")
+
+				ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+				defer cancel()
+				began := time.Now()
+				var all errgroup.Group
+				for range clients {
+					seed := s.client(standby).SeedBrokers()[0]
+					all.Go(func() error { return keepConnected(ctx, seed, began.Add(40*time.Second)) })
+				}
+				require.NoError(s, all.Wait())
+				require.Less(s, s.stored(standby, "bulk"), int64(records), "the backlog has lasted")
+			})
+		})
+	}
+}
+
+// keepConnected sends a request each second until the given time, and returns the error of the last.
+func keepConnected(ctx context.Context, broker kmsg.Requestor, until time.Time) (err error) {
+	for time.Now().Before(until) {
+		_, err = kmsg.NewPtrListGroupsRequest().RequestWith(ctx, broker)
+		time.Sleep(time.Second)
+	}
+	return err
 }
