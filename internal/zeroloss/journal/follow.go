@@ -82,7 +82,8 @@ func (f *follower) run(ctx context.Context) {
 	}
 }
 
-// fetchOnce applies the records that the leader has now, without waiting for new ones. It first looks up the leader and the start offset, if needed.
+// fetchOnce applies the records that the leader has now, without waiting for new ones. It first looks up the leader and the start
+// offset, if needed.
 func (f *follower) fetchOnce(ctx context.Context) (err error) {
 	ctx, cancel := transit.WithTimeout(ctx, fetchMaxWait+requestTimeout)
 	defer cancel()

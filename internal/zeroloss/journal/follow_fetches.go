@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 )
@@ -147,9 +146,12 @@ func (f *follower) handleOldest(ctx context.Context, p *fetchPipeline) error {
 	caughtUp := f.next > had && f.next >= x.answer.HighWatermark
 	if caughtUp && len(p.sent) == 0 {
 		p.depth = minFetches
-		began := time.Now()
-		backoff.SleepOrWake(ctx, idlePause, f.j.awaited)
-		p.awaited = time.Since(began) < idlePause
+		select {
+		case <-f.j.awaited:
+			p.awaited = true
+		case <-time.After(idlePause):
+		case <-ctx.Done():
+		}
 	}
 	return nil
 }
