@@ -34,9 +34,12 @@ func load(dir string) (*results, error) {
 	return r, nil
 }
 
-// loadAll returns every run in a folder.
+// loadAll returns every run in a folder. git keeps no empty folder, so the folder may be missing.
 func loadAll(dir string) (runs []*report.Run, _ error) {
 	entries, err := os.ReadDir(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
 	if err != nil {
 		return nil, err
 	}
