@@ -77,9 +77,6 @@ func run(ctx context.Context, args []string, env func(string) string) error {
 		}
 		s.builds = append(s.builds, scenario.Other{Name: s.base, Addr: program})
 	}
-	if s.only.String() != "" || s.peers.String() != "" || len(s.builds) > 0 {
-		s.docs = "" // a part doesn't replace what is known of the rest
-	}
 	return measureAll(ctx, s)
 }
 
@@ -210,42 +207,28 @@ func writeDocs(s settings) error {
 	if s.docs == "" {
 		s.docs = "docs/internals"
 	}
-	var runs []*report.Run
-	for _, mode := range []scenario.Mode{
-		scenario.Full, scenario.Core, scenario.Proxy, scenario.Growth, scenario.Switch,
-		scenario.Sizes, scenario.Distance, scenario.ZeroLoss, scenario.Logins, scenario.Quick,
-	} {
-		if mode == scenario.Quick && len(runs) > 0 {
-			continue
-		}
-		r, err := report.Load(resultFile(s, mode))
-		if errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		runs = append(runs, r)
+	runs, err := report.Published(s.results, "full", "core", "proxy", "growth", "switch", "sizes", "distance", "zero-loss", "logins")
+	if err == nil && len(runs) == 0 {
+		runs, err = report.Published(s.results, "quick")
+	}
+	if err != nil {
+		return err
 	}
 	return report.Page(s.docs, s.results, runs)
 }
 
-func resultFile(s settings, mode scenario.Mode) string {
-	if s.partial() {
-		return filepath.Join(s.results, string(mode)+"-part.json")
-	}
-	return filepath.Join(s.results, string(mode)+".json")
-}
-
-// partial reports whether a run's results can't stand for those of a whole run of its mode.
+// partial reports whether a run's results can't replace the published ones of its scenarios.
 func (s settings) partial() bool {
 	switch {
 	case s.broken:
 		return true // The run ended early.
-	case s.only != nil && s.only.String() != "":
-		return true // Only some scenarios were selected.
-	case s.peers != nil && s.peers.String() != "":
-		return true // Only some peers were selected.
+	case selects(s.peers):
+		return true
+	case len(s.builds) > 0:
+		return true // Other builds of Lockstep took part.
 	}
-	return len(s.builds) > 0 // Other builds of Lockstep took part.
+	// Selected scenarios are mostly a trial. They count only if they ran as in a whole run, and the pages were asked for.
+	return selects(s.only) && (s.docs == "" || s.rounds > 0 || s.scale != 1)
 }
+
+func selects(names *regexp.Regexp) bool { return names != nil && names.String() != "" }

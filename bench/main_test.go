@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -124,10 +125,24 @@ func TestPageIsOfTheResults(t *testing.T) {
 }
 
 // Another build of Lockstep takes part beside this tree's, and the page stays.
+func TestSelectedScenariosArePublishedOnlyIfTheyRanInFull(t *testing.T) {
+	for args, partial := range map[string]bool{
+		"-only near -docs pages":             false,
+		"-only near":                         true,
+		"-only near -docs pages -rounds 1":   true,
+		"-only near -docs pages -scale 0.1":  true,
+		"-only near -docs pages -peers Lock": true,
+	} {
+		s, _, err := parse(strings.Fields(args), func(string) string { return "" })
+		require.NoError(t, err)
+		require.Equal(t, partial, s.partial(), args)
+	}
+}
+
 func TestBuildsAndPeers(t *testing.T) {
 	s, _, err := parse([]string{"-against", "old=/x/lockstep", "-peers", "^Lockstep"}, func(string) string { return "" })
 	require.NoError(t, err)
-	require.Contains(t, resultFile(s, s.mode), "core-part.json")
+	require.True(t, s.partial())
 	l := &lab.Lab{Scale: 1, Dir: "/dir"}
 	for _, sc := range scenario.All(l, scenario.Options{Mode: scenario.Core, Builds: s.builds, Peers: s.peers}) {
 		if sc.Name == "catchup" {

@@ -49,6 +49,7 @@ func measureAll(ctx context.Context, s settings) error {
 	u.result = &report.Run{
 		Mode:      string(s.mode),
 		Budget:    s.givenBudget,
+		Only:      s.only.String(),
 		Started:   u.began.UTC().Truncate(time.Second),
 		Machine:   measure.ThisMachine(),
 		LoadStart: measure.Load(),
@@ -349,8 +350,8 @@ func (u *suite) finish(profiles string) error {
 		u.s.broken = true
 		fmt.Printf("\n%s\n", tooSlow(u.result, u.s.budget, lacking))
 	}
-	path := resultFile(u.s, u.s.mode)
-	if err := u.result.Save(path); err != nil {
+	path, err := u.store()
+	if err != nil {
 		return err
 	}
 	fmt.Printf("\nresults: %s\n", path)
@@ -366,10 +367,19 @@ func (u *suite) finish(profiles string) error {
 		}
 		fmt.Printf("profiles and flame graphs: %s\n", filepath.Join(u.s.results, string(u.s.mode)+"-profiles"))
 	}
-	if u.s.docs == "" || u.s.broken {
+	if u.s.docs == "" || u.s.partial() {
 		return nil
 	}
 	return writeDocs(u.s)
+}
+
+// store writes the results, and returns their file.
+func (u *suite) store() (string, error) {
+	if u.s.partial() {
+		path := filepath.Join(u.s.results, string(u.s.mode)+"-part.json")
+		return path, u.result.Save(path)
+	}
+	return u.result.Publish(u.s.results)
 }
 
 // versions says what is compared with what.

@@ -106,7 +106,7 @@ func TestRoom(t *testing.T) {
 func TestResultsOfABrokenRun(t *testing.T) {
 	dir := t.TempDir()
 	whole := settings{mode: scenario.Core, results: dir, only: regexp.MustCompile(""), peers: regexp.MustCompile("")}
-	require.Equal(t, filepath.Join(dir, "core.json"), resultFile(whole, whole.mode))
+	require.False(t, whole.partial())
 	u := &suite{s: whole, result: &report.Run{Mode: "core"}}
 	u.s.broken = true
 	require.NoError(t, u.finish(""))

@@ -40,7 +40,7 @@ func generate(root string) (map[string]string, error) {
 		return nil, err
 	}
 	files := map[string]string{filepath.Join(root, "internal/cost/figures.json"): string(stored) + "\n"}
-	others, err := loadAll(filepath.Join(root, "bench/results/other-machines"))
+	others, err := report.LoadAll(filepath.Join(root, "bench/results/other-machines"))
 	if err != nil {
 		return nil, err
 	}

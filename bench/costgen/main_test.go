@@ -30,16 +30,18 @@ func TestTheReadmeHasTheWorseOfTwoMachines(t *testing.T) {
 	plain, err := report.Readme(here.runs)
 	require.NoError(t, err)
 	withSpeed := func(factor float64) string {
-		other, err := report.Load("../results/distance.json")
+		others, err := report.Published("../results", "distance")
 		require.NoError(t, err)
-		for _, s := range other.Scenarios {
-			for _, x := range s.Samples {
-				if x.Peer == report.Subject && x.Values != nil {
-					x.Values["mb_s"] *= factor
+		for _, other := range others {
+			for _, s := range other.Scenarios {
+				for _, x := range s.Samples {
+					if x.Peer == report.Subject && x.Values != nil {
+						x.Values["mb_s"] *= factor
+					}
 				}
 			}
 		}
-		table, err := report.Readme(here.runs, other)
+		table, err := report.Readme(here.runs, others...)
 		require.NoError(t, err)
 		return table
 	}

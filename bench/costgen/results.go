@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -21,36 +19,12 @@ type results struct {
 
 // load leaves out quick and partial runs.
 func load(dir string) (*results, error) {
-	r := &results{}
-	for _, name := range []string{"full.json", "core.json", "distance.json", "growth.json", "zero-loss.json"} {
-		switch run, err := report.Load(filepath.Join(dir, name)); {
-		case err == nil:
-			r.runs = append(r.runs, run)
-		case !errors.Is(err, os.ErrNotExist):
-			return nil, err
-		}
-	}
-	slices.SortFunc(r.runs, func(a, b *report.Run) int { return b.Started.Compare(a.Started) })
-	return r, nil
-}
-
-// loadAll returns every run in a folder. git keeps no empty folder, so the folder may be missing.
-func loadAll(dir string) (runs []*report.Run, _ error) {
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
+	runs, err := report.Published(dir, "full", "core", "distance", "growth", "zero-loss")
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range entries {
-		run, err := report.Load(filepath.Join(dir, e.Name()))
-		if err != nil {
-			return nil, err
-		}
-		runs = append(runs, run)
-	}
-	return runs, nil
+	slices.SortFunc(runs, func(a, b *report.Run) int { return b.Started.Compare(a.Started) })
+	return &results{runs: runs}, nil
 }
 
 func (r *results) find(scenario string) (*report.Run, *report.Scenario) {

@@ -20,6 +20,7 @@ const Subject = "Lockstep"
 type Run struct {
 	Mode      string            `json:"mode"`
 	Budget    string            `json:"budget,omitempty"` // BENCH_BUDGET, if it was set
+	Only      string            `json:"only,omitempty"`   // BENCH_ONLY, if it was set
 	Started   time.Time         `json:"started"`
 	Seconds   float64           `json:"seconds"`
 	Machine   measure.Machine   `json:"machine"`

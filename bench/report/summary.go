@@ -164,17 +164,20 @@ Brokers, clients and Lockstep shared one machine, so the ratios say more than th
 
 // Command returns the command that repeats the run.
 func (r *Run) Command() string {
-	budget := ""
+	variables := ""
 	if r.Budget != "" {
-		budget = "BENCH_BUDGET=" + r.Budget + " "
+		variables = "BENCH_BUDGET=" + r.Budget + " "
+	}
+	if r.Only != "" {
+		variables += "BENCH_ONLY='" + r.Only + "' "
 	}
 	switch r.Mode {
 	case "core":
-		return budget + "make bench"
+		return variables + "make bench"
 	case "quick":
-		return budget + "BENCH=quick make bench"
+		return variables + "BENCH=quick make bench"
 	}
-	return budget + "make bench-" + r.Mode
+	return variables + "make bench-" + r.Mode
 }
 
 func (r *Run) commit() string { return strings.TrimPrefix(r.Versions[Subject], "commit ") }
