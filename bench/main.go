@@ -226,9 +226,11 @@ func (s settings) partial() bool {
 		return true
 	case len(s.builds) > 0:
 		return true // Other builds of Lockstep took part.
+	case selects(s.only):
+		// Selected scenarios are mostly a trial. They count only if they ran as in a whole run, and the pages were asked for.
+		return s.docs == "" || s.rounds > 0 || s.scale != 1
 	}
-	// Selected scenarios are mostly a trial. They count only if they ran as in a whole run, and the pages were asked for.
-	return selects(s.only) && (s.docs == "" || s.rounds > 0 || s.scale != 1)
+	return false
 }
 
 func selects(names *regexp.Regexp) bool { return names != nil && names.String() != "" }
