@@ -15,6 +15,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/bench/lab"
 	"github.com/lockstep-kafka/lockstep/bench/peer"
+	"github.com/lockstep-kafka/lockstep/bench/report"
 	"github.com/lockstep-kafka/lockstep/bench/scenario"
 )
 
@@ -124,7 +125,6 @@ func TestPageIsOfTheResults(t *testing.T) {
 	require.Equal(t, list(results), list("results"), remedy)
 }
 
-// Another build of Lockstep takes part beside this tree's, and the page stays.
 func TestSelectedScenariosArePublishedOnlyIfTheyRanInFull(t *testing.T) {
 	for args, partial := range map[string]bool{
 		"-only near -docs pages":             false,
@@ -139,10 +139,14 @@ func TestSelectedScenariosArePublishedOnlyIfTheyRanInFull(t *testing.T) {
 	}
 }
 
+// Another build of Lockstep takes part beside this tree's, and the page stays.
 func TestBuildsAndPeers(t *testing.T) {
 	s, _, err := parse([]string{"-against", "old=/x/lockstep", "-peers", "^Lockstep"}, func(string) string { return "" })
 	require.NoError(t, err)
-	require.True(t, s.partial())
+	s.results = t.TempDir()
+	stored, err := (&suite{s: s, result: &report.Run{Mode: "core"}}).store()
+	require.NoError(t, err)
+	require.Contains(t, stored, "core-part.json")
 	l := &lab.Lab{Scale: 1, Dir: "/dir"}
 	for _, sc := range scenario.All(l, scenario.Options{Mode: scenario.Core, Builds: s.builds, Peers: s.peers}) {
 		if sc.Name == "catchup" {

@@ -106,8 +106,11 @@ func TestRoom(t *testing.T) {
 func TestResultsOfABrokenRun(t *testing.T) {
 	dir := t.TempDir()
 	whole := settings{mode: scenario.Core, results: dir, only: regexp.MustCompile(""), peers: regexp.MustCompile("")}
-	require.False(t, whole.partial())
 	u := &suite{s: whole, result: &report.Run{Mode: "core"}}
+	stored, err := u.store()
+	require.NoError(t, err)
+	require.Equal(t, filepath.Join(dir, "core.json"), stored)
+	require.NoError(t, os.Remove(stored))
 	u.s.broken = true
 	require.NoError(t, u.finish(""))
 	b, err := os.ReadFile(filepath.Join(dir, "core-part.json"))
