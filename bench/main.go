@@ -13,6 +13,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -117,12 +118,12 @@ func parse(args []string, env func(string) string) (s settings, onlyDocs bool, e
 		return s, false, fmt.Errorf("budget %q: want a time such as 45m", s.givenBudget)
 	}
 	s.mode = scenario.Mode(*mode)
-	switch s.mode {
-	case scenario.Quick:
+	switch {
+	case s.mode == scenario.Quick:
 		s.budget = orTime(s.budget, 5*time.Minute)
-	case scenario.Core:
+	case s.mode == scenario.Core:
 		s.budget = orTime(s.budget, 45*time.Minute)
-	case scenario.Full, scenario.Proxy, scenario.Growth, scenario.Switch, scenario.Sizes, scenario.Distance, scenario.ZeroLoss, scenario.Logins, scenario.Gate:
+	case s.mode == scenario.Gate, slices.Contains(scenario.PublishedModes(), s.mode):
 		s.budget = orTime(s.budget, 24*time.Hour)
 	default:
 		return s, false, fmt.Errorf("mode %q: want quick, core, full, growth, proxy, switch, sizes, distance, zero-loss, logins or gate",
@@ -207,9 +208,9 @@ func writeDocs(s settings) error {
 	if s.docs == "" {
 		s.docs = "docs/internals"
 	}
-	runs, err := report.Published(s.results, "full", "core", "proxy", "growth", "switch", "sizes", "distance", "zero-loss", "logins")
+	runs, err := report.Published(s.results, scenario.PublishedModes()...)
 	if err == nil && len(runs) == 0 {
-		runs, err = report.Published(s.results, "quick")
+		runs, err = report.Published(s.results, scenario.Quick)
 	}
 	if err != nil {
 		return err

@@ -39,8 +39,8 @@ type Lab struct {
 	ProfileDir      string     // for Lockstep's CPU profiles; empty: none
 	Logf            func(format string, args ...any)
 
-	// Build is another build of Lockstep that peers start now; empty: this tree's.
-	Build string
+	// Build points to the other build of Lockstep that peers start now; empty: this tree's. Copies of a lab share it.
+	Build *string
 
 	logs      string
 	brief     bool
@@ -84,6 +84,7 @@ func Open(ctx context.Context, o Options) (_ *Lab, err error) {
 		Scale:      o.Scale,
 		ProfileDir: o.ProfileDir,
 		Logf:       o.Logf,
+		Build:      new(string),
 	}
 	defer func() {
 		if err != nil {
@@ -167,8 +168,8 @@ func (l *Lab) broker(name string, listeners ...testkafka.Listener) testkafka.Opt
 
 // Program is the path of a program built for this run.
 func (l *Lab) Program(name string) string {
-	if name == "lockstep" && l.Build != "" {
-		return l.Build
+	if name == "lockstep" && *l.Build != "" {
+		return *l.Build
 	}
 	return filepath.Join(l.Dir, name)
 }

@@ -30,16 +30,16 @@ func (r *Run) Publish(results string) (string, error) {
 }
 
 // Published returns the runs of some modes that the folder results has.
-func Published(results string, modes ...string) ([]*Run, error) {
+func Published[Mode ~string](results string, modes ...Mode) ([]*Run, error) {
 	var runs []*Run
 	for _, mode := range modes {
-		whole, err := Load(filepath.Join(results, mode+".json"))
+		whole, err := Load(filepath.Join(results, string(mode)+".json"))
 		if err == nil {
 			runs = append(runs, whole)
 		} else if !errors.Is(err, os.ErrNotExist) {
 			return nil, err
 		}
-		selections, err := LoadAll(filepath.Join(results, mode))
+		selections, err := LoadAll(filepath.Join(results, string(mode)))
 		if err != nil {
 			return nil, err
 		}

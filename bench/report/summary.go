@@ -36,6 +36,7 @@ func figures() []figure {
 		{"wan-lossy", "100 partitions", "mb_s"},
 		{"wan-client", "100 partitions", "ack_p99_ms"},
 		{"wan-client", "100 partitions", "mb_s"},
+		{"wan-limited", "100 partitions", "ack_p99_ms"},
 		{"shapes", "single records", "records_s"},
 		{"shapes", "a compacted log with holes", "records_s"},
 		{"far-destination", "single records", "records_s"},

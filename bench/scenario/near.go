@@ -158,7 +158,6 @@ func (d delayed) scenario(l *lab.Lab, o Options) *Scenario {
 		}})
 	}
 	add(report.Subject, func(ctx context.Context, data lab.Data) (*peer.Process, string, func(), error) {
-		w.Build = l.Build // w may have a lab of its own
 		p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{
 			Topics:  []string{data.Topic},
 			Source:  w.source,

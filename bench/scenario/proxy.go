@@ -23,13 +23,14 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 		lasts = time.Minute
 	}
 	lasts = time.Duration(l.Count(int64(lasts), int64(time.Second)))
+	// The fronts' source is the broker that all other peers lead to. The older form's front is measured beside that of clusters, to
+	// show what a second ledger costs a request.
+	source, dest, topics := l.Dest, l.Source, []string{"none-such"}
 	var (
-		ls      *peer.Lockstep
-		front   *peer.Lockstep
-		sites   *peer.Lockstep
-		haproxy *peer.Process
-		missing error
-		n       int
+		alone, front, sites keptInstance
+		haproxy             *peer.Process
+		missing             error
+		n                   int
 	)
 	s := &Scenario{
 		Scenario: report.Scenario{
@@ -51,37 +52,16 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 		},
 		Derive: added,
 		Rounds: report.PublishedRounds,
-		Prepare: func(ctx context.Context) (err error) {
-			err = clear(ctx, l)
+		Prepare: func(ctx context.Context) error {
+			err := clear(ctx, l)
 			if err != nil {
 				return err
 			}
-			ls, err = peer.StartLockstep(ctx, l, peer.LockstepOptions{Profile: "proxy"})
-			if err != nil {
-				return err
+			alone.options = peer.LockstepOptions{Profile: "proxy"}
+			front.options = peer.LockstepOptions{
+				OneWay: true, Front: true, Profile: "front", Topics: topics, Source: source.Addr(1), Dest: dest.Addr(1),
 			}
-			// The front's source is the broker that all other peers lead to. The older form's front is measured beside that of
-			// clusters, to show what a second ledger costs a request.
-			reversed := peer.LockstepOptions{
-				OneWay:  true,
-				Front:   true,
-				Profile: "front",
-				Topics:  []string{"none-such"},
-				Source:  l.Dest.Addr(1),
-				Dest:    l.Source.Addr(1),
-			}
-			front, err = peer.StartLockstep(ctx, l, reversed)
-			if err != nil {
-				return err
-			}
-			reversed.OneWay = false
-			reversed.Front = false
-			reversed.Near = true
-			reversed.Profile = "sites"
-			sites, err = peer.StartLockstep(ctx, l, reversed)
-			if err != nil {
-				return err
-			}
+			sites.options = peer.LockstepOptions{Near: true, Profile: "sites", Topics: topics, Source: source.Addr(1), Dest: dest.Addr(1)}
 			haproxy, missing = peer.StartHAProxy(ctx, l)
 			if missing != nil && !errors.Is(missing, peer.ErrMissing) {
 				return missing
@@ -89,19 +69,17 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			return nil
 		},
 		Finish: func() {
-			for _, each := range []*peer.Lockstep{ls, front, sites} {
-				if each != nil {
-					each.End()
-				}
-			}
+			alone.end()
+			front.end()
+			sites.end()
 			if haproxy != nil {
 				haproxy.End()
 			}
 		},
 	}
-	add := func(name string, where func() (addr string, pid int, err error)) {
+	add := func(name string, where func(context.Context) (addr string, pid int, err error)) {
 		s.Runs = append(s.Runs, Run{Peer: name, Warms: true, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
-			addr, pid, err := where()
+			addr, pid, err := where(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -113,20 +91,51 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 			return one(proxied(ctx, l, fmt.Sprintf("proxied-%d", n), addr, pid, bytes, lasts, connections))
 		}})
 	}
-	add(report.Subject, func() (string, int, error) { return ls.Addr, ls.Pid(), nil })
-	add(report.Front, func() (string, int, error) { return front.Addr, front.Pid(), nil })
-	add(report.FrontAtTwoSites, func() (string, int, error) { return sites.Addr, sites.Pid(), nil })
-	add("HAProxy", func() (string, int, error) {
+	add(report.Subject, alone.in(l))
+	add(report.Front, front.in(l))
+	add(report.FrontAtTwoSites, sites.in(l))
+	add("HAProxy", func(context.Context) (string, int, error) {
 		if missing != nil {
 			return "", 0, missing
 		}
 		return l.Near.Outer, haproxy.Pid(), nil
 	})
 	for _, other := range o.Others {
-		add(other.Name, func() (string, int, error) { return other.Addr, other.pid(), nil })
+		add(other.Name, func(context.Context) (string, int, error) { return other.Addr, other.pid(), nil })
 	}
-	add("direct", func() (string, int, error) { return l.Dest.Addr(1), 0, nil })
+	add("direct", func(context.Context) (string, int, error) { return l.Dest.Addr(1), 0, nil })
 	return s
+}
+
+// keptInstance runs from one of a peer's turns to the next, unless that is the turn of another build.
+type keptInstance struct {
+	options peer.LockstepOptions
+	running *peer.Lockstep // nil before the first turn
+	build   string         // of running
+}
+
+// in returns a function that finds the address and the process of an instance of the lab's current build.
+func (k *keptInstance) in(l *lab.Lab) func(context.Context) (addr string, pid int, err error) {
+	return func(ctx context.Context) (string, int, error) {
+		if k.build != *l.Build {
+			k.end()
+		}
+		if k.running == nil {
+			started, err := peer.StartLockstep(ctx, l, k.options)
+			if err != nil {
+				return "", 0, err
+			}
+			k.running, k.build = started, *l.Build
+		}
+		return k.running.Addr, k.running.Pid(), nil
+	}
+}
+
+func (k *keptInstance) end() {
+	if k.running != nil {
+		k.running.End()
+		k.running = nil
+	}
 }
 
 // added says by how much a proxy's latency is above a direct connection's.

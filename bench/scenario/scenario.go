@@ -39,6 +39,11 @@ const (
 	Logins Mode = "logins"
 )
 
+// PublishedModes are the modes whose results make up the pages.
+func PublishedModes() []Mode {
+	return []Mode{Full, Core, Proxy, Growth, Switch, Sizes, Distance, ZeroLoss, Logins}
+}
+
 // Scenario is a question that is answered in rounds.
 type Scenario struct {
 	report.Scenario
@@ -159,31 +164,33 @@ func gate(l *lab.Lab, o Options) []*Scenario {
 	return out
 }
 
-// addBuilds lets other builds of Lockstep take part where each turn starts an
-// instance of its own.
+// addBuilds gives other builds of Lockstep the same turns as this one, in the scenarios whose turns start the lab's build.
 func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
-	ownInstance := []string{
-		"latency", "wan-stock", "wan-tls", "wan-tuned", "wan-lossy", "wan-client", "shapes",
-		"near", "usual", "stop", "transactions", "failover",
+	families := []string{
+		"catchup", "failover", "latency", "logins", "near", "proxy", "shapes", "stop", "switch", "transactions", "usual", "wan",
 	}
-	if !slices.Contains(ownInstance, s.Name) && !strings.HasPrefix(s.Name, "catchup") {
+	family, _, _ := strings.Cut(s.Name, "-")
+	if !slices.Contains(families, family) {
 		return
 	}
-	at := slices.IndexFunc(s.Runs, func(r Run) bool { return r.Peer == report.Subject })
-	if at < 0 {
-		return
-	}
-	for _, b := range builds {
-		r := s.Runs[at]
-		do := r.Do
-		r.Peer, r.Warms = report.Subject+" "+b.Name, false
-		r.Do = func(ctx context.Context, round int) ([]report.Sample, error) {
-			l.Build = b.Addr
-			defer func() { l.Build = "" }()
-			return do(ctx, round)
+	lockstep := []string{report.Subject, report.Front, report.FrontAtTwoSites, report.PassedLogins}
+	for _, own := range slices.Clone(s.Runs) {
+		if !slices.Contains(lockstep, own.Peer) {
+			continue
 		}
-		s.Runs = append(s.Runs, r)
+		for _, b := range builds {
+			s.Runs = append(s.Runs, own.by(l, b))
+		}
 	}
+}
+
+// by returns the same turn for another build.
+func (r Run) by(l *lab.Lab, build Other) Run {
+	return Run{Peer: r.Peer + " " + build.Name, Do: func(ctx context.Context, round int) ([]report.Sample, error) {
+		*l.Build = build.Addr
+		defer func() { *l.Build = "" }()
+		return r.Do(ctx, round)
+	}}
 }
 
 // one is the usual result: a single sample.

@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -26,6 +27,28 @@ func TestOrderTurns(t *testing.T) {
 	require.Len(t, s.Runs, 3)
 	require.Empty(t, (&Scenario{}).Order(5))
 	require.Zero(t, (&Scenario{Runs: []Run{{Peer: "a"}}}).FirstRound())
+}
+
+func TestOtherBuildsTakeEachOfLockstepsTurns(t *testing.T) {
+	l := &lab.Lab{Build: new(string)}
+	var builds []string
+	turn := func(context.Context, int) ([]report.Sample, error) {
+		builds = append(builds, *l.Build)
+		return nil, nil
+	}
+	s := &Scenario{Runs: []Run{{Peer: report.Subject, Do: turn}, {Peer: report.Front, Do: turn}, {Peer: "HAProxy", Do: turn}}}
+	s.Name = "proxy"
+	s.addBuilds(l, []Other{{Name: "0.6", Addr: "old/lockstep"}})
+
+	var peers []string
+	for _, r := range s.Runs {
+		peers = append(peers, r.Peer)
+		_, err := r.Do(t.Context(), 0)
+		require.NoError(t, err)
+	}
+	require.Equal(t, []string{"Lockstep", "front before a switch", "HAProxy", "Lockstep 0.6", "front before a switch 0.6"}, peers)
+	require.Equal(t, []string{"", "", "", "old/lockstep", "old/lockstep"}, builds)
+	require.Empty(t, *l.Build)
 }
 
 // What make bench publishes has enough rounds, with every peer in each.

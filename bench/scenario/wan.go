@@ -31,13 +31,14 @@ type crossing struct {
 	narrow           bool // the source has a small window, to which the tuned peers fit their fetches
 	oneTask          bool // MirrorMaker 2 also copies a single partition, for which it has one connection like the copier
 	faults           link.Faults
-	client           bool // an application writes to the source during the copy
+	client           bool   // an application writes to the source during the copy
+	keys             string // of Lockstep's mirror
 	// lay starts further clusters, says how they are reached, and fills the source.
 	lay func(ctx context.Context, w *way) ([]backlog, error)
 }
 
 func crossings(l *lab.Lab, o Options) (out []*Scenario) {
-	for _, c := range []crossing{stockWAN(), securedWAN(), tunedWAN(), lossyWAN(), busyWAN(), farDestination(), shapes()} {
+	for _, c := range []crossing{stockWAN(), securedWAN(), tunedWAN(), lossyWAN(), busyWAN(), limitedWAN(), farDestination(), shapes()} {
 		out = append(out, c.scenario(l, o))
 	}
 	return out
@@ -119,6 +120,16 @@ func busyWAN() crossing {
 	return c
 }
 
+func limitedWAN() crossing {
+	c := busyWAN()
+	c.Name = "wan-limited"
+	c.Title = "The same producer, with Lockstep limited to the copier's speed"
+	c.keys = "max_bytes_per_second: 5MiB"
+	c.About = "As the catch-up beside a producer, but Lockstep's mirror has `" + c.keys + "`."
+	c.lay = func(ctx context.Context, w *way) ([]backlog, error) { return fillFar(ctx, w, 96<<20, 96<<20) }
+	return c
+}
+
 // fillFar takes the bytes for one partition, and those for a hundred.
 func fillFar(ctx context.Context, w *way, one, hundred int64) (logs []backlog, _ error) {
 	w.source = w.FarSource.Outer
@@ -151,7 +162,6 @@ func (c crossing) scenario(l *lab.Lab, o Options) *Scenario {
 	}
 	for _, name := range append([]string{report.Subject}, c.peers...) {
 		s.Runs = append(s.Runs, Run{Peer: name, Do: func(ctx context.Context, round int) (samples []report.Sample, _ error) {
-			w.Build = l.Build // w may have a lab of its own
 			for _, log := range logs {
 				if name == report.TunedMirrorMaker && log.data.Partitions == 1 && !c.oneTask {
 					continue
@@ -199,7 +209,7 @@ func (c crossing) turn(ctx context.Context, w way, log backlog, name string) (_ 
 	}
 	switch name {
 	case report.Subject:
-		return log.mirror(ctx, w, watched)
+		return log.mirror(ctx, w, watched, c.keys)
 	case report.TunedMirrorMaker:
 		o := peer.MM2Options{
 			Topic:    d.Topic,
@@ -227,12 +237,13 @@ func (c crossing) turn(ctx context.Context, w way, log backlog, name string) (_ 
 }
 
 // mirror is Lockstep's turn. From a distant source it goes on to the log's end, because only then no wanted byte is under way.
-func (b backlog) mirror(ctx context.Context, w way, c *copying) (map[string]float64, error) {
+func (b backlog) mirror(ctx context.Context, w way, c *copying, keys string) (map[string]float64, error) {
 	before := w.Link.Carried()
 	p, err := peer.StartLockstep(ctx, w.Lab, peer.LockstepOptions{
 		Topics:  []string{b.data.Topic},
 		Source:  w.source,
 		Dest:    w.dest,
+		Extra:   keys,
 		Profile: b.data.Topic,
 	})
 	if err != nil {
