@@ -27,7 +27,10 @@ func (p *Proxy) dialBroker(ctx context.Context, to *cluster, f *listener, client
 	}
 	var errs error
 	try := func(addr string, last bool) eventloop.NetConn {
+		// Above max.connections, the broker doesn't begin the TLS handshake.
+		silent := time.AfterFunc(unansweredAfter, func() { p.unanswered.Add(1) })
 		c, err := p.dialAddr(ctx, settings, f.At[to.side].address(addr), last)
+		silent.Stop()
 		if err != nil {
 			p.m.dialFailures.Inc()
 			p.unanswered.Add(1)

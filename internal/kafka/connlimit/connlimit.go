@@ -20,6 +20,9 @@ const (
 	AtRest = 12
 	// AtWork is about the most during a catch-up from a distant broker, if the broker allows so many.
 	AtWork = 100
+	// PerFurtherMirror adds to both for each mirror beyond the first. A mirror has its own settings, and so its own fetcher, writer and
+	// front. A wave adds none.
+	PerFurtherMirror = 3
 )
 
 // pause is the least time between two trials.
@@ -30,10 +33,13 @@ type Watch struct {
 	mu      sync.Mutex
 	seen    uint64 // the dialer's count of unanswered clients at the last trial
 	triedAt time.Time
+	// reached says that the last trial was turned away. Clients that still wait aren't counted again, so only another trial shows whether
+	// Lockstep has made enough room for them.
+	reached bool
 }
 
-// TrialIsDue reports whether the caller should now call [IsReached], because a client's connection has gone without a response since the
-// last trial.
+// TrialIsDue reports whether the caller should now call [Watch.IsReached]. That is the case if a client's connection has gone without a
+// response since the last trial, or if that trial was turned away.
 func (w *Watch) TrialIsDue(d *kconn.Dialer) bool {
 	if d.UnansweredClients == nil {
 		return false
@@ -41,18 +47,33 @@ func (w *Watch) TrialIsDue(d *kconn.Dialer) bool {
 	n := d.UnansweredClients()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if n == w.seen || time.Since(w.triedAt) < pause {
+	suspected := n != w.seen || w.reached
+	if !suspected || time.Since(w.triedAt) < pause {
 		return false
 	}
 	w.seen = n
+	w.reached = false
 	w.triedAt = time.Now()
 	return true
 }
 
 // IsReached tries a connection to addr, and reports whether the broker has turned it away. Call it only for a broker that responds on other
-// connections, because a broker that hangs looks the same.
-func IsReached(ctx context.Context, d *kconn.Dialer, addr string) bool {
-	c, err := d.Dial(ctx, addr)
+// connections, because a broker that hangs looks the same. patience is how long the trial waits for the broker's first response.
+func (w *Watch) IsReached(ctx context.Context, d *kconn.Dialer, addr string, patience time.Duration) bool {
+	if !isTurnedAway(ctx, d, addr, patience) {
+		return false
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.reached = true
+	return true
+}
+
+func isTurnedAway(ctx context.Context, d *kconn.Dialer, addr string, patience time.Duration) bool {
+	trial := *d
+	trial.DialTimeout = patience
+	trial.SASL = nil // A broker that responds has accepted the connection, and a login can be slow for other reasons.
+	c, err := trial.Dial(ctx, addr)
 	switch {
 	case err == nil:
 		c.Close()

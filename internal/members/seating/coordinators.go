@@ -64,7 +64,8 @@ func (c *coordinatorClient) makeRoomForClients(ctx context.Context) {
 	addrs := slices.Sorted(maps.Keys(c.idle)) // The map has each address that has responded.
 	c.mu.Unlock()
 	for _, addr := range addrs {
-		if connlimit.IsReached(ctx, c.dialer, addr) {
+		// The trial is patient, because handshakes are slow while all clients arrive, and the seats need their connections then.
+		if c.limit.IsReached(ctx, c.dialer, addr, c.dialer.DialTimeout) {
 			c.limitTo(c.allowed() / 2)
 			c.close(addr)
 			return

@@ -143,17 +143,30 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 func (l *listener) offer(c *conn, over Link) {
 	switch {
 	case over.MaxConnections == 0 || l.acceptedFrom(c.peer.h) < over.MaxConnections:
-		c.accepted = true
+		c.acceptedBy = l
 		l.backlog = append(l.backlog, c)
 		l.ready.Signal()
-	case !over.NoAccept:
+	case over.NoAccept:
+		l.waiting = append(l.waiting, c)
+	default:
 		c.closeEnd(false)
+	}
+}
+
+// offerWaiting offers the connections again that the limit has kept waiting, the oldest first.
+func (l *listener) offerWaiting() {
+	waiting := l.waiting
+	l.waiting = nil
+	for _, c := range waiting {
+		if !l.closed && !c.closed {
+			l.offer(c, l.h.n.link(c.peer.h, l.h))
+		}
 	}
 }
 
 func (l *listener) acceptedFrom(h *Host) (n int) {
 	for c := range l.h.n.conns {
-		if c.accepted && !c.closed && c.local == l.addr && c.peer.h == h {
+		if c.acceptedBy == l && !c.closed && c.peer.h == h {
 			n++
 		}
 	}
@@ -177,6 +190,7 @@ type listener struct {
 	addr    netip.AddrPort
 	ready   sync.Cond
 	backlog []*conn
+	waiting []*conn // above a link's MaxConnections, with NoAccept
 	closed  bool
 }
 

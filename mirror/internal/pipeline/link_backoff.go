@@ -3,8 +3,6 @@ package pipeline
 import (
 	"context"
 	"time"
-
-	"github.com/lockstep-kafka/lockstep/internal/kafka/connlimit"
 )
 
 // The source serves applications, which come before the mirror. So the mirror halves its connections to a broker whenever they harm others,
@@ -21,6 +19,9 @@ const (
 	// harmlessConns is a number of connections that can't cause a queue by themselves. By default, a broker has 8 threads for requests, and
 	// 10 for reading tiered storage.
 	harmlessConns = 8
+	// trialPatience is how long a trial connection waits for the broker. Clients are locked out for that long before each halving of the
+	// mirror's connections. It covers four round trips to the most distant broker, for TCP, TLS and ApiVersions.
+	trialPatience = 3 * time.Second
 )
 
 // connBound limits the connections to a source broker after a sign of trouble. The link's lock guards it.
@@ -157,7 +158,7 @@ func (f *fetcher) makeRoomForClients(ctx context.Context) {
 	}
 	f.started.Go(func() {
 		sent := time.Now()
-		if connlimit.IsReached(ctx, f.ws.Source, f.addr) {
+		if f.link.limit.IsReached(ctx, f.ws.Source, f.addr, trialPatience) {
 			f.giveWay(sent, whyLimit)
 		}
 	})

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 
@@ -14,6 +15,19 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/tlstest"
 )
+
+// dialsTLS returns the option of a client at site that uses TLS.
+func (s *twoSites) dialsTLS(site string, settings *tls.Config) kgo.Opt {
+	return kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+		c, err := s.Net.Host(site, "client").DialContext(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		own := settings.Clone()
+		own.ServerName, _, _ = strings.Cut(addr, ":")
+		return tls.Client(c, own), nil
+	})
+}
 
 // Lockstep reads each cluster through its own proxy and with its own certificate, and clients keep theirs on both.
 func TestTwoSitesWithClientCertificates(t *testing.T) {
@@ -46,18 +60,7 @@ func TestTwoSitesWithClientCertificates(t *testing.T) {
 			},
 		})}
 		s.clientOpts = func(site string) kgo.Opt {
-			settings := &tls.Config{
-				RootCAs:      ca.Pool,
-				ServerName:   instanceIP(site),
-				Certificates: []tls.Certificate{ca.Certificate(t, "client-at-"+site)},
-			}
-			return kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
-				c, err := s.Net.Host(site, "client").DialContext(ctx, network, addr)
-				if err != nil {
-					return nil, err
-				}
-				return tls.Client(c, settings), nil
-			})
+			return s.dialsTLS(site, &tls.Config{RootCAs: ca.Pool, Certificates: []tls.Certificate{ca.Certificate(t, "client-at-"+site)}})
 		}
 	}
 	runTwoSites(t, func(s *twoSites) {

@@ -1,7 +1,6 @@
 package worlds
 
 import (
-	"context"
 	"crypto/tls"
 	"fmt"
 	"io"
@@ -210,16 +209,7 @@ func TestAnAuthorityOfClientsThatExpiresIsNotGreen(t *testing.T) {
 		s.listenerKeys = fmt.Sprintf(", tls: {enabled: true, cert_file: %q, key_file: %q, client_ca_file: %q, client_auth: required}",
 			cert, key, authorities)
 		s.clientOpts = func(site string) kgo.Opt {
-			settings := &tls.Config{
-				RootCAs: lasting.Pool, ServerName: instanceIP(site), Certificates: []tls.Certificate{ending.Certificate(t, "app")},
-			}
-			return kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
-				c, err := s.Net.Host(site, "client").DialContext(ctx, network, addr)
-				if err != nil {
-					return nil, err
-				}
-				return tls.Client(c, settings), nil
-			})
+			return s.dialsTLS(site, &tls.Config{RootCAs: lasting.Pool, Certificates: []tls.Certificate{ending.Certificate(t, "app")}})
 		}
 	})
 }

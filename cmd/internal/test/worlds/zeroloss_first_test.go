@@ -27,6 +27,9 @@ func (s *twoSites) narrow() {
 }
 
 func (s *twoSites) direct(site string, opts ...kgo.Opt) *kgo.Client {
+	if s.clientOpts != nil {
+		opts = append(opts, s.clientOpts(site))
+	}
 	return s.Client(s.Net.Host(site, "client"), s.clusters[site].Addr(0), opts...)
 }
 

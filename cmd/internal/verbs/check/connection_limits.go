@@ -32,16 +32,18 @@ func (k *checker) checkConnectionLimits(ctx context.Context, s *checkedCluster) 
 	}
 	const need = "%s is %d. An instance needs up to %d connections to a broker at rest, and about %d for a quick catch-up or switch. " +
 		"Its clients' connections count too"
+	further := connlimit.PerFurtherMirror * int64(max(len(k.c.Mirrors)-1, 0))
+	atRest, atWork := connlimit.AtRest+further, connlimit.AtWork+further
 	severity := OK
 	switch {
 	case lowest.setting == "":
 		return
 	case lowest.most <= connlimit.AtRest && lowest.sure:
 		severity = Fail
-	case lowest.most <= connlimit.AtWork:
+	case lowest.most <= atWork:
 		severity = Warn
 	}
-	r := k.add(severity, s.where, "connections", need, lowest.setting, lowest.most, connlimit.AtRest, connlimit.AtWork)
+	r := k.add(severity, s.where, "connections", need, lowest.setting, lowest.most, atRest, atWork)
 	if severity != OK {
 		r.adviseWith(afterFullStop, "Raise that limit for the addresses of Lockstep's instances")
 	}

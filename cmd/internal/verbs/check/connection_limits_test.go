@@ -40,3 +40,14 @@ func TestConnectionLimitsAreComparedWithTheNeed(t *testing.T) {
 		require.Regexp(t, c.want, string(found.Level)+" "+found.Detail)
 	}
 }
+
+func TestFurtherMirrorsAddToTheNeedForConnections(t *testing.T) {
+	cluster := fakekafka.Start(t, kfake.NumBrokers(1), kfake.BrokerConfigs(map[string]string{"max.connections.per.ip": "110"}))
+	k := &checker{c: &config.Config{Mirrors: make([]config.Mirror, 6)}}
+	s := k.connect(t.Context(), "old", nil, fakekafka.Options(t, cluster.ListenAddrs()))
+	defer s.cl.Close()
+	k.results = nil
+	k.checkConnectionLimits(t.Context(), s)
+	found := findingsOf(k.results)[0]
+	require.Regexp(t, "^warn .* 27 connections .* about 115 ", string(found.Level)+" "+found.Detail)
+}
