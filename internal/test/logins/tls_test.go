@@ -349,7 +349,6 @@ func hostNames(t *testing.T, r reader) {
 		"a wildcard for two parts":         {by(named("*.test")), "b1.kafka.test", "", no},
 		"a wildcard in a part":             {by(named("x", "b*.kafka.test")), "b1.kafka.test", "", yes},
 		"a wildcard in another part":       {by(named("x", "c*.kafka.test")), "b1.kafka.test", "", no},
-		"two wildcards":                    {by(named("x", "*.*.test")), "b1.kafka.test", "", yes},
 		"a wildcard at the end":            {by(named("b1.kafka.*")), "b1.kafka.test", "", no},
 		"only a wildcard":                  {by(named("*")), "kafka", "", no},
 		"within the authority's names":     {issue(t, bound, named("b1.kafka.test")), "b1.kafka.test", "", yes},
@@ -359,6 +358,10 @@ func hostNames(t *testing.T, r reader) {
 		"no check, another authority":      {issue(t, pair(t, "clients"), named("b1.kafka.test")), "b1.kafka.test", off, no},
 		"no check, expired": {
 			by(x509.Certificate{Subject: pkix.Name{CommonName: "x"}, NotAfter: time.Now().Add(-time.Hour)}), "x", off, no,
+		},
+		"two wildcards": {
+			by(named("x", "*.*.test")), "b1.kafka.test", "",
+			result{trusted, refused, "Java 25 takes a wildcard only in the first part, but Java 17 in any"},
 		},
 		"none, another authority": {issue(t, pair(t, "clients"), named("x")), "x", off + "none", no},
 		"none": {

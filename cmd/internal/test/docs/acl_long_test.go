@@ -96,7 +96,8 @@ func TestRightsAreEnough(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "lockstep.yaml")
 	port := netip.MustParseAddrPort(l.Bootstrap()).Port()
 	require.NoError(t, os.WriteFile(conf, fmt.Appendf(nil, "listeners:\n- {address: %s, broker_ports: %d-%d}\n"+
-		"destination: {bootstrap: [%q]}\nmirrors:\n- {name: dc1, source: {bootstrap: [%q]}, topics: {include: [rights]}, groups: {include: [rights-group]}}\n",
+		"destination: {bootstrap: [%q]}\nmirrors:\n- {name: dc1, source: {bootstrap: [%q]}, "+
+		"topics: {include: [rights], undo_for: 7d}, groups: {include: [rights-group]}}\n",
 		l.Bootstrap(), port+2, port+15, dst.Bootstrap(), src.Bootstrap()), 0o600))
 	out, err := exec.CommandContext(ctx, binary.Path(t), "check", "--config", conf).CombinedOutput()
 	require.NoError(t, err, "%s", out)

@@ -113,7 +113,7 @@ func TestGroupConfigsAndQuotasOnRealBrokers(t *testing.T) {
 	})
 	switching, code := l.TrySwitch(ctx, "--to", e2e.Standby, "--check")
 	require.NotZero(t, code, switching)
-	checked, code := l.CLI(ctx, "check")
+	checked, code := l.CLI(ctx, "check", "--wide")
 	require.Zero(t, code, checked)
 	t.Log(switching)
 	for _, said := range []string{switching, checked} {

@@ -17,7 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
 
-var requestsRE = regexp.MustCompile(`msg="connection closed".* requests=(\d+)`)
+// requestsRE leaves out Lockstep's own connections, which have no address.
+var requestsRE = regexp.MustCompile(`msg="connection closed" conn=\d.* requests=(\d+)`)
 
 // After many elections on the source, offsets committed with the newest epochs are here, too, and after a failover a Java
 // consumer starts at once: the leader epoch that it is shown is not behind its commit's, so it does not ask for metadata

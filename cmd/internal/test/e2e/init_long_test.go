@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -102,13 +103,14 @@ func (h *firstHour) grant(output string) {
 	}
 }
 
-// checkIsQuiet allows only the warnings that one broker causes.
-func (h *firstHour) checkIsQuiet(file string) {
+// checkIsQuiet allows only the warnings that one broker causes, and those about the given subjects.
+func (h *firstHour) checkIsQuiet(file string, subjects ...string) {
 	h.Helper()
 	var findings []check.Finding
 	require.NoError(h, json.Unmarshal([]byte(h.run("lockstep check --json --config "+file)), &findings))
 	for _, f := range findings {
-		require.True(h, f.Level == check.OK || strings.Contains(f.Detail, "of 3 replicas"), "%s: %+v", file, f)
+		expected := strings.Contains(f.Detail, "of 3 replicas") || slices.Contains(subjects, f.What)
+		require.True(h, f.Level == check.OK || expected, "%s: %+v", file, f)
 	}
 }
 
@@ -212,6 +214,6 @@ func TestFirstHour(t *testing.T) {
 	h.run("lockstep switch --mirror dc1 --max-pause 60s")
 	h.await("lockstep status --check --config peer.yaml") // a switch is refused while the peer aligns a topic
 	h.switchIsQuiet(" --back")
-	h.checkIsQuiet("peer.yaml")
+	h.checkIsQuiet("peer.yaml", "deletions") // Like the migration's file, it lacks topics.undo_for.
 	h.run("lockstep switch --mirror dc1 --back --max-pause 60s")
 }
