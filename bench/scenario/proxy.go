@@ -23,9 +23,6 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 		lasts = time.Minute
 	}
 	lasts = time.Duration(l.Count(int64(lasts), int64(time.Second)))
-	// The fronts' source is the broker that all other peers lead to. The older form's front is measured beside that of clusters, to
-	// show what a second ledger costs a request.
-	source, dest, topics := l.Dest, l.Source, []string{"none-such"}
 	var (
 		alone, front, sites keptInstance
 		haproxy             *peer.Process
@@ -58,10 +55,12 @@ func proxyScenario(l *lab.Lab, o Options) *Scenario {
 				return err
 			}
 			alone.options = peer.LockstepOptions{Profile: "proxy"}
-			front.options = peer.LockstepOptions{
-				OneWay: true, Front: true, Profile: "front", Topics: topics, Source: source.Addr(1), Dest: dest.Addr(1),
-			}
-			sites.options = peer.LockstepOptions{Near: true, Profile: "sites", Topics: topics, Source: source.Addr(1), Dest: dest.Addr(1)}
+			// The fronts' source is the broker that all other peers lead to. The older form's front is measured beside that of clusters, to
+			// show what a second ledger costs a request.
+			source, dest := l.Dest.Addr(1), l.Source.Addr(1)
+			topics := []string{"none-such"}
+			front.options = peer.LockstepOptions{OneWay: true, Front: true, Profile: "front", Topics: topics, Source: source, Dest: dest}
+			sites.options = peer.LockstepOptions{Near: true, Profile: "sites", Topics: topics, Source: source, Dest: dest}
 			haproxy, missing = peer.StartHAProxy(ctx, l)
 			if missing != nil && !errors.Is(missing, peer.ErrMissing) {
 				return missing

@@ -164,10 +164,11 @@ func gate(l *lab.Lab, o Options) []*Scenario {
 	return out
 }
 
-// addBuilds gives other builds of Lockstep the same turns as this one, in the scenarios whose turns start the lab's build.
+// addBuilds gives other builds of Lockstep the same turns as this one, in the scenarios whose turns start the lab's build. A scenario
+// that keeps one instance for all turns would compare that instance with itself.
 func (s *Scenario) addBuilds(l *lab.Lab, builds []Other) {
 	families := []string{
-		"catchup", "failover", "latency", "logins", "near", "proxy", "shapes", "stop", "switch", "transactions", "usual", "wan",
+		"catchup", "failover", "far", "latency", "logins", "near", "proxy", "shapes", "stop", "switch", "transactions", "usual", "wan",
 	}
 	family, _, _ := strings.Cut(s.Name, "-")
 	if !slices.Contains(families, family) {
