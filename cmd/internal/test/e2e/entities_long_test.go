@@ -6,7 +6,6 @@ package e2e_test
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"strings"
@@ -19,7 +18,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
-	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/check"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
@@ -115,14 +113,7 @@ func TestGroupConfigsAndQuotasOnRealBrokers(t *testing.T) {
 	})
 	switching, code := l.TrySwitch(ctx, "--to", e2e.Standby, "--check")
 	require.NotZero(t, code, switching)
-	out, code := l.CLI(ctx, "check", "--json") // The short output has no room for all warnings.
-	require.Zero(t, code, out)
-	var findings []check.Finding
-	require.NoError(t, json.Unmarshal([]byte(out), &findings))
-	checked := ""
-	for _, f := range findings {
-		checked += f.Detail + "\n"
-	}
+	checked := checkFindings(ctx, t, l, 0)
 	t.Log(switching)
 	for _, said := range []string{switching, checked} {
 		require.Contains(t, said, `lacks user "alice" with SCRAM-SHA-512`)

@@ -117,13 +117,18 @@ func (c *ruleCase) prints(ctx context.Context, code int, text string, args ...st
 	require.Equal(c.t, code, got)
 }
 
-// findings runs check, requires its exit code, and returns a line for each finding.
 func (c *ruleCase) findings(ctx context.Context, code int) string {
 	c.t.Helper()
-	out, got := c.CLI(ctx, "check", "--json")
-	require.Equal(c.t, code, got)
+	return checkFindings(ctx, c.t, c.Lockstep, code)
+}
+
+// checkFindings runs check, requires its exit code, and returns a line for each finding. The short output has no room for them all.
+func checkFindings(ctx context.Context, t *testing.T, l *e2e.Lockstep, code int) string {
+	t.Helper()
+	out, got := l.CLI(ctx, "check", "--json")
+	require.Equal(t, code, got)
 	var fs []check.Finding
-	require.NoError(c.t, json.Unmarshal([]byte(out), &fs))
+	require.NoError(t, json.Unmarshal([]byte(out), &fs))
 	var lines strings.Builder
 	for _, f := range fs {
 		fmt.Fprintln(&lines, f.Level, f.Detail)

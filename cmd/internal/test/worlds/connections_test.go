@@ -71,15 +71,7 @@ func TestWavesAndSiblingsAtRestHaveFewConnectionsToABroker(t *testing.T) {
 				for _, topic := range topics {
 					require.NoError(s, writer.ProduceSync(s.Context(), &kgo.Record{Topic: topic}).FirstErr())
 				}
-				var ways []way
-				for _, node := range s.Nodes() {
-					for _, site := range s.Sites {
-						for id := range s.Brokers {
-							ways = append(ways, way{node.ID, fmt.Sprintf("%s-broker-%d", site.Name, id)})
-						}
-					}
-				}
-				requireFewConnections(w, connlimit.AtRest+connlimit.PerFurtherMirror*(len(o.Mirrors)-1), ways)
+				requireFewConnections(w, connlimit.AtRest+connlimit.PerFurtherMirror*(len(o.Mirrors)-1), waysToBrokers(s))
 			})
 		})
 	}
@@ -87,6 +79,18 @@ func TestWavesAndSiblingsAtRestHaveFewConnectionsToABroker(t *testing.T) {
 
 // way leads from an instance to a broker.
 type way struct{ from, to string }
+
+// waysToBrokers pairs each instance with each broker.
+func waysToBrokers(s *estate.Deployment) (ways []way) {
+	for _, node := range s.Nodes() {
+		for _, site := range s.Sites {
+			for id := range s.Brokers {
+				ways = append(ways, way{node.ID, fmt.Sprintf("%s-broker-%d", site.Name, id)})
+			}
+		}
+	}
+	return ways
+}
 
 // requireFewConnections lets the instances come to rest, and then watches them for longer than their slowest loop takes.
 func requireFewConnections(w *world.World, limit int, ways []way) {

@@ -43,12 +43,8 @@ func (c idleCost) allRequests() (n int) {
 
 // toBrokers counts the instances' connections.
 func toBrokers(s *estate.Deployment) (n int) {
-	for _, node := range s.Nodes() {
-		for _, site := range s.Sites {
-			for id := range s.Brokers {
-				n += s.Net.Connections(node.ID, fmt.Sprintf("%s-broker-%d", site.Name, id))
-			}
-		}
+	for _, each := range waysToBrokers(s) {
+		n += s.Net.Connections(each.from, each.to)
 	}
 	return n
 }
